@@ -27,14 +27,20 @@ common/policy/starter.c: $(srcdir)/conf/policy/starter.yaml
 	    echo ';'; \
 	} > $@.tmp && mv $@.tmp $@
 
+tools_protos = common/object/hsm_seal.proto common/object/object.proto
+tools_generated = $(tools_protos:.proto=.pb-c.c) $(tools_protos:.proto=.pb-c.h)
+EXTRA_DIST += $(tools_protos)
+
 # Code for the programs only. It is a separate library to keep it out of the module.
 if TOOLS
 noinst_LTLIBRARIES += common/libkmtools.la
+BUILT_SOURCES += $(tools_generated)
+CLEANFILES += $(tools_generated)
 endif
 tools_libs = common/libkmtools.la common/libkmcommon.la $(SECCOMP_LIBS)
 common_libkmtools_la_LIBADD = $(JANSSON_LIBS) $(YAML_LIBS) $(ZSTD_LIBS) $(GFSHARE_LIBS) \
 	$(UNISTRING_LIBS) -ldl
-nodist_common_libkmtools_la_SOURCES = common/policy/starter.c
+nodist_common_libkmtools_la_SOURCES = common/policy/starter.c $(tools_generated)
 common_libkmtools_la_SOURCES = \
 	common/audit/anchor.c \
 	common/audit/anchor.h \
@@ -77,6 +83,18 @@ common_libkmtools_la_SOURCES = \
 	common/net/remote_address.h \
 	common/net/samples.c \
 	common/net/samples.h \
+	common/object/builtin_seal_format.h \
+	common/object/hsm_seal_format.h \
+	common/object/keyset_list.c \
+	common/object/keyset_list.h \
+	common/object/metadata.c \
+	common/object/metadata.h \
+	common/object/metadata_cache.c \
+	common/object/metadata_cache.h \
+	common/object/pubkey.c \
+	common/object/pubkey.h \
+	common/object/usability.c \
+	common/object/usability.h \
 	common/policy/action.c \
 	common/policy/action.h \
 	common/policy/actions.def \

@@ -52,8 +52,7 @@ keymootd_SOURCES = \
 	server/tools/systemd_unit.c \
 	server/tools/systemd_unit.h
 
-server_protos = server/object/hsm_seal.proto server/object/object.proto \
-	server/store/log.proto server/backend/process/hsm.proto
+server_protos = server/store/log.proto server/backend/process/hsm.proto
 server_generated = $(server_protos:.proto=.pb-c.c) $(server_protos:.proto=.pb-c.h)
 BUILT_SOURCES += $(server_generated)
 CLEANFILES += $(server_generated)
@@ -471,18 +470,6 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/config/offline.h \
 	server/config/service_user.c \
 	server/config/service_user.h \
-	server/object/builtin_seal_format.h \
-	server/object/hsm_seal_format.h \
-	server/object/keyset_list.c \
-	server/object/keyset_list.h \
-	server/object/metadata.c \
-	server/object/metadata.h \
-	server/object/metadata_cache.c \
-	server/object/metadata_cache.h \
-	server/object/pubkey.c \
-	server/object/pubkey.h \
-	server/object/usability.c \
-	server/object/usability.h \
 	server/policy/algorithm.c \
 	server/policy/algorithm.h \
 	server/policy/attributes.h \

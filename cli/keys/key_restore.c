@@ -15,7 +15,7 @@
 #include "common/wire/message.h"
 #include "server/backend/builtin/builtin.h"
 #include "server/backend/secret_source.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/recovery/backup_object.h"
 #include "server/recovery/contents.h"
 #include "server/recovery/signer.h"

@@ -7,7 +7,7 @@
 
 #include "cli/client/key.h"
 
-#include "server/object/object.pb-c.h"
+#include "common/object/object.pb-c.h"
 
 #include <openssl/evp.h>
 

@@ -7,7 +7,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/secret.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <dirent.h>
 

@@ -12,7 +12,7 @@
 #include "common/util/try.h"
 #include "common/wire/x509.h"
 #include "server/backend/builtin/crypto.h"
-#include "server/object/pubkey.h"
+#include "common/object/pubkey.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

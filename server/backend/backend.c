@@ -6,8 +6,8 @@
  */
 #include "server/backend/backend.h"
 
-#include "server/object/metadata.h"
-#include "server/object/pubkey.h"
+#include "common/object/metadata.h"
+#include "common/object/pubkey.h"
 
 #include <openssl/crypto.h>
 #include <openssl/err.h>

@@ -5,7 +5,7 @@
 #pragma once
 
 #include "common/util/error.h"
-#include "server/object/keyset_list.h"
+#include "common/object/keyset_list.h"
 
 #include <stdbool.h>
 

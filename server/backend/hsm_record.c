@@ -19,7 +19,7 @@
 #include "common/util/bytes.h"
 #include "common/util/sha256.h"
 #include "common/util/try.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <openssl/evp.h>
 

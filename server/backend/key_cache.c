@@ -10,7 +10,7 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/seal.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <assert.h>
 #include <limits.h>

@@ -7,7 +7,7 @@
 #pragma once
 
 #include "server/backend/loaded_key.h"
-#include "server/object/object.pb-c.h"
+#include "common/object/object.pb-c.h"
 
 /* Bytes of metadata plus seal. A larger key is not cached. */
 #define KM_KEY_CACHE_RECORD_MAX 16384

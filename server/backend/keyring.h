@@ -7,7 +7,7 @@
 #pragma once
 
 #include "common/util/secret.h"
-#include "server/object/builtin_seal_format.h"
+#include "common/object/builtin_seal_format.h"
 #include "server/store/log.pb-c.h"
 
 #define KM_MASTER_KEY_LEN 32

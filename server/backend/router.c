@@ -7,7 +7,7 @@
 #include "server/backend/router.h"
 
 #include "common/pkcs11/attr.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -16,7 +16,7 @@
 
 #include "common/util/secret.h"
 #include "server/backend/algorithms.h"
-#include "server/object/builtin_seal_format.h"
+#include "common/object/builtin_seal_format.h"
 
 #define KM_SEAL_OVERHEAD (KM_SEAL_HEADER_LEN + 16)
 

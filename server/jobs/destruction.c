@@ -11,7 +11,7 @@
 
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/service/call/audit.h"
 #include "server/store/store_destruction.h"
 #include "server/store/store_series.h"

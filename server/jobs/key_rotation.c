@@ -17,7 +17,7 @@
 #include "common/util/log_limiter.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/object/usability.h"
+#include "common/object/usability.h"
 #include "server/policy/algorithm.h"
 #include "server/policy/key_class.h"
 #include "server/policy/rotation.h"

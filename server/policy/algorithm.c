@@ -6,7 +6,7 @@
 
 #include "common/policy/algorithm_table.h"
 #include "common/util/clock.h"
-#include "server/object/pubkey.h"
+#include "common/object/pubkey.h"
 #include "server/policy/key_class.h"
 #include "server/policy/rules.h"
 

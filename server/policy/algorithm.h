@@ -7,7 +7,7 @@
 
 #include "common/pkcs11/mech.h"
 #include "common/policy/policy.h"
-#include "server/object/object.pb-c.h"
+#include "common/object/object.pb-c.h"
 
 /* Returns the name of the key's algorithm (static), or "" if the object has none. */
 const char *km_algorithm_name_of(const Kml__Metadata *key);

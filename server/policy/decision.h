@@ -9,7 +9,7 @@
 #include "common/policy/policy.h"
 #include "common/util/identity.h"
 #include "common/wire/wire.pb-c.h"
-#include "server/object/usability.h"
+#include "common/object/usability.h"
 #include "server/store/store_series.h"
 
 enum km_operation_type {

@@ -9,7 +9,7 @@
 #pragma once
 
 #include "common/policy/policy.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/store/store.h"
 
 /* Returns the class (borrowed) of an object in `token`, or NULL if it has none. */

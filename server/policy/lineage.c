@@ -8,7 +8,7 @@
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
 #include "common/util/try.h"
-#include "server/object/pubkey.h"
+#include "common/object/pubkey.h"
 
 #include <stdlib.h>
 

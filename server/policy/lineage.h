@@ -8,7 +8,7 @@
 #include "common/pkcs11/mech.h"
 #include "common/policy/policy.h"
 #include "common/wire/wire.pb-c.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 /* Bits of Lineage.usages. */
 enum km_key_usage {

@@ -9,7 +9,7 @@
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
 #include "common/util/try.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/policy/lineage.h"
 #include "server/policy/rules.h"
 

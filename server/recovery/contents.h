@@ -8,7 +8,7 @@
 
 #include "common/backup/file.h"
 
-#include "server/object/keyset_list.h"
+#include "common/object/keyset_list.h"
 #include "server/store/store.h"
 
 #include <stdio.h>

@@ -14,7 +14,7 @@
 #include "server/backend/hsm.h"
 #include "server/backend/keyring.h"
 #include "server/backend/router.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/store/store_destruction.h"
 #include "server/store/store_series.h"
 #include "common/util/result.h"

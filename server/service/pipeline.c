@@ -28,7 +28,7 @@
 #include "common/util/clock.h"
 #include "common/util/log_limiter.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/policy/rotation.h"
 #include "server/service/call/caller.h"
 #include "server/service/call/progress.h"

@@ -16,7 +16,7 @@
 #include "server/backend/builtin/builtin.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "server/backend/pkcs11/token/library.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <stdio.h>
 #include <stdlib.h>

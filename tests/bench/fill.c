@@ -15,7 +15,7 @@
 #include "server/backend/secret_source.h"
 #include "server/config/conf.h"
 #include "server/disk/disk_sqlite.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/service/objects/template.h"
 #include "server/store/store.h"
 #include "common/wire/message.h"

@@ -10,7 +10,7 @@
 #include "common/pkcs11/attr.h"
 #include "server/backend/builtin/builtin.h"
 #include "server/backend/builtin/key_child.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "tests/fuzz/fuzz.pb-c.h"
 #include "tests/fuzz/mutator.h"
 

@@ -6,7 +6,7 @@
 #include "tests/fuzz/fuzz.h"
 
 #include "common/pkcs11/attr.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/service/objects/template.h"
 
 #include <stdio.h>

@@ -4,7 +4,7 @@
  */
 #include "tests/fuzz/hostile_parent.h"
 
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -7,7 +7,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/mech.h"
-#include "server/object/object.pb-c.h"
+#include "common/object/object.pb-c.h"
 #include "tests/fuzz/variables.h"
 
 #include <string.h>

@@ -17,7 +17,7 @@ from fixture.environment import SOURCE
 
 pytestmark = [pytest.mark.history, pytest.mark.program("patch", "protoc")]
 
-PROTO_FILES = ("server/store/log.proto", "server/object/object.proto")
+PROTO_FILES = ("server/store/log.proto", "*/object/object.proto")
 PRODUCT = ("agent", "cli", "common", "console", "libclient", "module", "server")
 
 # A row of struct km_field, up to the next row.
@@ -47,8 +47,11 @@ def members(scope, message):
 
 def numbered(source):
     """Returns the name and the level of everything whose number gives its level."""
+    protos = [path.relative_to(source) for name in PROTO_FILES for path in source.glob(name)]
+    assert len(protos) == len(PROTO_FILES), protos
+
     with tempfile.NamedTemporaryFile() as output:
-        subprocess.run(["protoc", f"-o{output.name}", *PROTO_FILES], cwd=source, check=True)
+        subprocess.run(["protoc", f"-o{output.name}", *protos], cwd=source, check=True)
         files = FileDescriptorSet.FromString(output.read()).file
 
     tables = re.findall(r"KM_TABLE\((\w+), (\d+)", (source / "server/store/tables.def").read_text())

@@ -5,7 +5,7 @@
  */
 #include "tests/unit/store_fixture.h"
 
-#include "server/object/usability.h"
+#include "common/object/usability.h"
 
 #include "common/util/clock.h"
 

@@ -6,7 +6,7 @@
 #include "tests/unit/store_fixture.h"
 
 #include "server/store/store_destruction.h"
-#include "server/object/usability.h"
+#include "common/object/usability.h"
 #include "server/store/store_series.h"
 #include "server/store/state/tree.h"
 

@@ -5,7 +5,7 @@
 #pragma once
 
 #include "common/pkcs11/attr.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/service/objects/template.h"
 
 #include <stdarg.h>

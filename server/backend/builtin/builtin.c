@@ -12,7 +12,7 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/key_cache.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <stdlib.h>
 

@@ -9,7 +9,7 @@
 #include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 #include "server/backend/builtin/derive_wrap.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <assert.h>
 #include <openssl/err.h>

@@ -10,7 +10,7 @@
 #include "common/wire/wire.pb-c.h"
 #include "server/backend/algorithms.h"
 #include "server/backend/loaded_key.h"
-#include "server/object/object.pb-c.h"
+#include "common/object/object.pb-c.h"
 
 #include <openssl/ec.h>
 #include <openssl/objects.h>

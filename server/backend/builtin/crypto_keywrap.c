@@ -9,8 +9,8 @@
 #include "common/pkcs11/attr.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/wire/x509.h"
-#include "server/object/metadata.h"
-#include "server/object/pubkey.h"
+#include "common/object/metadata.h"
+#include "common/object/pubkey.h"
 
 #include <openssl/core_names.h>
 #include <openssl/err.h>

@@ -8,7 +8,7 @@
 #include "common/util/try.h"
 #include "server/backend/process/guard.h"
 #include "server/backend/process/messages.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <poll.h>
 #include <stdlib.h>

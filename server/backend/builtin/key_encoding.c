@@ -11,8 +11,8 @@
 #include "common/pkcs11/attr.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
-#include "server/object/pubkey.h"
+#include "common/object/metadata.h"
+#include "common/object/pubkey.h"
 
 #include <openssl/bn.h>
 #include <openssl/core_names.h>

@@ -12,7 +12,7 @@
 #include "common/util/try.h"
 #include "server/backend/process/child_spawn.h"
 #include "server/backend/process/messages.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/util/thread.h"
 
 #include <poll.h>

@@ -6,7 +6,7 @@
 
 #include "common/util/secret.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 Kmh__Request km_child_request_of(Kmh__Request__Op op, const Kml__Object *object,
                                  const struct km_mech *mech, const Kmw__Mechanism *param)

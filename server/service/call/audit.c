@@ -8,7 +8,7 @@
 #include "common/policy/action.h"
 #include "common/util/clock.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/service/call/call.h"
 #include "server/service/call/caller.h"
 #include "server/service/call/result.h"

@@ -5,7 +5,7 @@
  */
 #include "server/service/call/memory.h"
 
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/service/call/call.h"
 #include "server/service/call/result.h"
 #include "server/service/state/state_private.h"

@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include "server/object/metadata_cache.h"
+#include "common/object/metadata_cache.h"
 #include "server/service/call/op_table.h"
 #include "server/service/state/policy_cache.h"
 #include "server/store/store.h"

@@ -10,7 +10,7 @@
 #include "common/policy/selector.h"
 #include "common/util/clock.h"
 #include "common/util/sanitize.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 #include "server/service/call/call.h"

@@ -7,7 +7,7 @@
 
 #include "common/policy/spelling.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/state/state_private.h"

@@ -5,8 +5,8 @@
 #include "server/service/objects/authorize.h"
 
 #include "common/policy/action.h"
-#include "server/object/metadata.h"
-#include "server/object/pubkey.h"
+#include "common/object/metadata.h"
+#include "common/object/pubkey.h"
 #include "server/policy/lineage.h"
 #include "server/policy/transparent.h"
 #include "server/service/call/memory.h"

@@ -11,7 +11,7 @@
 #include "common/wire/message.h"
 #include "server/backend/hsm_record.h"
 #include "server/backend/router.h"
-#include "server/object/keyset_list.h"
+#include "common/object/keyset_list.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 #include "server/policy/separation.h"

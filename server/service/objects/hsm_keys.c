@@ -12,7 +12,7 @@
 #include "server/backend/hsm.h"
 #include "server/backend/hsm_record.h"
 #include "server/backend/router.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/service/call/call.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/progress.h"

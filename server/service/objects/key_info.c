@@ -11,7 +11,7 @@
 #include "common/util/quote.h"
 #include "common/wire/message.h"
 #include "server/backend/hsm_record.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/policy/algorithm.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"

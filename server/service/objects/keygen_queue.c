@@ -11,7 +11,7 @@
 #include "common/util/clock.h"
 #include "common/util/random_id.h"
 #include "server/backend/router.h"
-#include "server/object/pubkey.h"
+#include "common/object/pubkey.h"
 #include "server/service/call/progress.h"
 #include "server/service/call/result.h"
 #include "server/service/state/state_private.h"

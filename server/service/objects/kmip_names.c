@@ -10,7 +10,7 @@
 #include "common/pkcs11/kmip_id.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/service/call/result.h"
 #include "server/service/state/state_private.h"
 

@@ -5,7 +5,7 @@
  */
 #include "server/service/objects/promotion.h"
 
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/policy/rotation.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_certificate.h"

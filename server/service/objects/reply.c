@@ -6,7 +6,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/policy/transparent.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"

@@ -17,7 +17,7 @@
 #include "common/util/duration.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/transparent.h"
 #include "server/service/call/memory.h"

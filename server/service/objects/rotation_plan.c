@@ -11,7 +11,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/policy/lineage.h"
 #include "server/policy/rotation.h"
 #include "server/policy/transparent.h"

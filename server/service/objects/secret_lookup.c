@@ -8,7 +8,7 @@
 #include "common/util/sanitize.h"
 #include "common/util/sha256.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/call/sync.h"

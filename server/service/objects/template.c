@@ -14,8 +14,8 @@
 #include "common/util/secret.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
-#include "server/object/pubkey.h"
+#include "common/object/metadata.h"
+#include "common/object/pubkey.h"
 #include "server/policy/attributes.h"
 #include "server/policy/lineage.h"
 

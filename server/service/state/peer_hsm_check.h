@@ -7,7 +7,7 @@
 #pragma once
 
 #include "common/wire/hsm_count.h"
-#include "server/object/keyset_list.h"
+#include "common/object/keyset_list.h"
 #include "server/raft/replica.h"
 
 struct km_peer_checker;

@@ -9,7 +9,7 @@
 #include "server/audit/audit.h"
 #include "server/auth/pin_lock.h"
 #include "server/auth/ticket_cache.h"
-#include "server/object/metadata_cache.h"
+#include "common/object/metadata_cache.h"
 #include "server/service/state/master_keys.h"
 #include "server/service/state/slowness.h"
 #include "server/service/state/state.h"

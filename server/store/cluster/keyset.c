@@ -8,8 +8,8 @@
 #include "server/store/state/object.h"
 
 #include "common/util/try.h"
-#include "server/object/hsm_seal_format.h"
-#include "server/object/keyset_list.h"
+#include "common/object/hsm_seal_format.h"
+#include "common/object/keyset_list.h"
 
 #include <inttypes.h>
 #include <string.h>

@@ -4,7 +4,7 @@
  * sealed under the current master key, and an old key is dropped only when no object needs it.
  * Event loop thread, under the store's write lock.
  */
-#include "server/object/builtin_seal_format.h"
+#include "common/object/builtin_seal_format.h"
 #include "server/store/cluster/cluster.h"
 #include "server/store/state/object.h"
 

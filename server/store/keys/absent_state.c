@@ -13,7 +13,7 @@
  */
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/object/usability.h"
+#include "common/object/usability.h"
 #include "server/store/keys/keys.h"
 #include "server/store/store_trash.h"
 

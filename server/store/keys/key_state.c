@@ -4,7 +4,7 @@
  * the most restrictive, and those above SUSPENDED are revocations, which are permanent. All checks
  * precede the first change, so a command is atomic. See state/state.h for the locking rules.
  */
-#include "server/object/usability.h"
+#include "common/object/usability.h"
 #include "server/store/keys/keys.h"
 #include "server/store/store_series.h"
 

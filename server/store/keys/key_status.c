@@ -2,7 +2,7 @@
  *
  * Reads the states of keys; key_state.c changes them. See state/state.h for the locking rules.
  */
-#include "server/object/usability.h"
+#include "common/object/usability.h"
 #include "server/store/keys/keys.h"
 
 #define ACTIVE KML__KEY_STATUS__STATE__ACTIVE

@@ -8,7 +8,7 @@
  * table.
  */
 #include "common/wire/message.h"
-#include "server/object/usability.h"
+#include "common/object/usability.h"
 #include "server/store/keys/keys.h"
 #include "server/store/store_series.h"
 

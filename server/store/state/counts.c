@@ -5,8 +5,8 @@
  * locking rules.
  */
 #include "common/wire/message.h"
-#include "server/object/builtin_seal_format.h"
-#include "server/object/hsm_seal_format.h"
+#include "common/object/builtin_seal_format.h"
+#include "common/object/hsm_seal_format.h"
 #include "server/store/state/object.h"
 
 #include <assert.h>

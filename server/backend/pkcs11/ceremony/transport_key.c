@@ -8,7 +8,7 @@
 
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <openssl/rand.h>
 

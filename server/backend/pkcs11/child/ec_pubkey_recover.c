@@ -10,7 +10,7 @@
 #include "common/crypto/pubkey.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <openssl/ec.h>
 #include <openssl/err.h>

@@ -13,8 +13,8 @@
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
 #include "server/backend/builtin/crypto.h"
-#include "server/object/metadata.h"
-#include "server/object/pubkey.h"
+#include "common/object/metadata.h"
+#include "common/object/pubkey.h"
 
 #include <openssl/ec.h>
 #include <openssl/err.h>

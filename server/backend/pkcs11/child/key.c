@@ -11,8 +11,8 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/pkcs11/child/adopt.h"
-#include "server/object/metadata.h"
-#include "server/object/pubkey.h"
+#include "common/object/metadata.h"
+#include "common/object/pubkey.h"
 
 #include <stdlib.h>
 

@@ -9,8 +9,8 @@
 #include "common/util/array.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
-#include "server/object/pubkey.h"
+#include "common/object/metadata.h"
+#include "common/object/pubkey.h"
 
 #include <string.h>
 

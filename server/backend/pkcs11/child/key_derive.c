@@ -8,7 +8,7 @@
 
 #include "common/util/try.h"
 #include "server/backend/builtin/derive_wrap.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <assert.h>
 #include <stdlib.h>

@@ -8,7 +8,7 @@
 
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 /* Unwraps the key so that it can be wrapped again, and wraps it under the KEK that `to` and the
  * request's metadata select. */

@@ -13,7 +13,7 @@
 #include "server/backend/pkcs11/child/adopt.h"
 #include "server/backend/pkcs11/token/repeat.h"
 #include "server/backend/process/guard.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <assert.h>
 #include <stdio.h>

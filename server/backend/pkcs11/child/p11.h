@@ -12,7 +12,7 @@
 #include "server/backend/pkcs11/token/keyset.h"
 #include "server/backend/pkcs11/token/refusal.h"
 #include "server/backend/process/hsm.pb-c.h"
-#include "server/object/hsm_seal_format.h"
+#include "common/object/hsm_seal_format.h"
 
 #include <openssl/sha.h>
 

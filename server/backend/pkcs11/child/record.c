@@ -18,7 +18,7 @@
 #include "common/util/sha256.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <openssl/crypto.h>
 

@@ -11,7 +11,7 @@
 #include "common/util/array.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <openssl/crypto.h>
 #include <openssl/rand.h>

@@ -10,8 +10,8 @@
 #include "common/pkcs11/attr.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
-#include "server/object/pubkey.h"
+#include "common/object/metadata.h"
+#include "common/object/pubkey.h"
 
 #include <openssl/crypto.h>
 

@@ -10,7 +10,7 @@
 #include "common/wire/message.h"
 #include "server/backend/pkcs11/parent/supervisor.h"
 #include "server/backend/process/messages.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/store/store.h"
 
 #include <stdio.h>

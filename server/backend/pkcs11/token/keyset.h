@@ -10,7 +10,7 @@
 #pragma once
 
 #include "server/backend/pkcs11/token/template.h"
-#include "server/object/hsm_seal_format.h"
+#include "common/object/hsm_seal_format.h"
 
 #define KM_KEYSET_KEY_LEN 32 /* bytes */
 #define KM_KEYSET_KEYS_MAX (KM_KEYSETS_MAX * KM_KR_COUNT)

@@ -18,7 +18,7 @@
 #include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/ops/operations.h"

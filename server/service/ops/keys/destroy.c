@@ -8,7 +8,7 @@
 #include "common/util/sanitize.h"
 #include "common/util/duration.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/transparent.h"
 #include "server/service/objects/promotion.h"

@@ -4,7 +4,7 @@
  * could find with its login; other roles need the action `inspect`. Runs on a blocking thread.
  */
 #include "common/util/array.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 #include "server/service/objects/key_info.h"

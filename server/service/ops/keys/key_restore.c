@@ -12,7 +12,7 @@
 #include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/recovery/backup_object.h"
 #include "server/service/objects/secret_lookup.h"

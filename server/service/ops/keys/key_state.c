@@ -16,7 +16,7 @@
 
 #include "common/util/array.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <assert.h>
 #include <string.h>

@@ -18,7 +18,7 @@
 #include "common/pkcs11/secret_object.h"
 #include "common/util/hex.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/service/objects/authorize.h"
 #include "server/service/objects/promotion.h"

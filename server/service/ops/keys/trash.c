@@ -5,7 +5,7 @@
  * label that it had. Runs on a thread that may block.
  */
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/policy/algorithm.h"
 #include "server/policy/key_class.h"
 #include "server/service/ops/operations.h"

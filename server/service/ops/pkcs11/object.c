@@ -7,7 +7,7 @@
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "server/backend/router.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 #include "server/service/objects/authorize.h"

@@ -7,7 +7,7 @@
 
 #include "common/crypto/pubkey.h"
 #include "common/pkcs11/param_set.h"
-#include "server/object/object.pb-c.h"
+#include "common/object/object.pb-c.h"
 
 /* Returns the key's curve or parameter set, or NULL if it has none or an unsupported one. */
 const struct km_param_set *km_metadata_param_set(const Kml__Metadata *metadata);

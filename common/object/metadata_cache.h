@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include "server/object/object.pb-c.h"
+#include "common/object/object.pb-c.h"
 
 #include <stddef.h>
 #include <stdint.h>

@@ -8,7 +8,7 @@
 #pragma once
 
 #include "common/wire/wire.pb-c.h"
-#include "server/object/object.pb-c.h"
+#include "common/object/object.pb-c.h"
 
 #include <stdbool.h>
 

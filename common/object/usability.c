@@ -2,11 +2,11 @@
  *
  * The table of restrictions (NIST SP 800-57 part 1 rev. 5, section 7). No state; any thread.
  */
-#include "server/object/usability.h"
+#include "common/object/usability.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #define PROCESS (KM_USE_PROCESS | KM_USE_VERIFY)
 #define EXPORT (KM_USE_READ | KM_USE_BE_WRAPPED)

@@ -3,12 +3,12 @@
  * Converts public keys between object metadata and OpenSSL. Every public key passes through here,
  * so an invalid point or an even modulus is rejected before use. No state; any thread.
  */
-#include "server/object/pubkey.h"
+#include "common/object/pubkey.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include <openssl/bn.h>
 #include <openssl/core_names.h>

@@ -3,7 +3,7 @@
  * Compares key sets by their check values. Running servers and the HSM setup commands share these
  * rules and their messages. No state; any thread.
  */
-#include "server/object/keyset_list.h"
+#include "common/object/keyset_list.h"
 
 #include "common/util/hex.h"
 #include "common/util/sha256.h"

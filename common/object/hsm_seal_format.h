@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include "server/object/hsm_seal.pb-c.h"
+#include "common/object/hsm_seal.pb-c.h"
 
 #define KM_P11_FORMAT 2
 #define KM_TAG_LEN 32

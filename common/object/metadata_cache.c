@@ -4,7 +4,7 @@
  * the slot's previous one. A hit compares all bytes, so a modified object never yields its old
  * metadata. Any thread; each slot has a mutex.
  */
-#include "server/object/metadata_cache.h"
+#include "common/object/metadata_cache.h"
 
 #include "common/util/hash_table.h"
 

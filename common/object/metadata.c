@@ -3,7 +3,7 @@
  * Builds and edits object metadata. Every field is malloc'ed and the attributes are sorted by type,
  * so the metadata packs to the same bytes on every server. No state; any thread.
  */
-#include "server/object/metadata.h"
+#include "common/object/metadata.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"

@@ -8,7 +8,7 @@
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/error.h"
-#include "server/object/object.pb-c.h"
+#include "common/object/object.pb-c.h"
 
 #include <stdbool.h>
 #include <stddef.h>
