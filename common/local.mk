@@ -84,6 +84,8 @@ common_libkmtools_la_SOURCES = \
 	common/net/samples.c \
 	common/net/samples.h \
 	common/object/builtin_seal_format.h \
+	common/object/fingerprint.c \
+	common/object/fingerprint.h \
 	common/object/hsm_seal_format.h \
 	common/object/keyset_list.c \
 	common/object/keyset_list.h \
@@ -162,7 +164,8 @@ common_libkmtools_la_SOURCES = \
 	common/util/terminal.h \
 	common/util/try.h \
 	common/util/wait.c \
-	common/util/wait.h
+	common/util/wait.h \
+	common/wire/member.h
 
 common_libkmcommon_la_SOURCES = \
 	common/client/attempt.c \

@@ -438,6 +438,8 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/backend/builtin/key_import.c \
 	server/backend/builtin/key_process.c \
 	server/backend/builtin/key_process.h \
+	server/backend/builtin/key_value.h \
+	server/backend/builtin/secret_key.c \
 	server/backend/hsm.h \
 	server/backend/hsm_conf.c \
 	server/backend/hsm_conf.h \
@@ -499,6 +501,8 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/recovery/contents.h \
 	server/recovery/known_servers.c \
 	server/recovery/known_servers.h \
+	server/recovery/needs.c \
+	server/recovery/needs.h \
 	server/recovery/signer.c \
 	server/recovery/signer.h \
 	server/store/cluster/audit.c \

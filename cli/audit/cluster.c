@@ -8,7 +8,7 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
-#include "server/audit/copy.h"
+#include "common/audit/line.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

@@ -20,7 +20,7 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/tls.h"
-#include "server/recovery/contents.h"
+#include "server/recovery/needs.h"
 
 #include <errno.h>
 #include <inttypes.h>
@@ -471,7 +471,7 @@ static enum cli_exit try_backup(const struct job *options, bool *ret_may_retry)
 
     printf("file:        %s\n", job.out);
     km_result_set("file=%s", job.out);
-    km_contents_print_header(&backup);
+    km_backup_print_header(&backup);
     printf("objects:     %" PRIu64 "\n", backup.header->objects);
 
     const char *warning = job.status ? job.status->cluster_status->master_key_warning : "";

@@ -10,7 +10,7 @@
 #include "common/util/log.h"
 #include "common/util/try.h"
 #include "server/backend/secret_source.h"
-#include "server/recovery/contents.h"
+#include "server/recovery/needs.h"
 
 bool backup_key_prepare(struct backup_key *key, const char *cluster)
 {
@@ -35,10 +35,10 @@ static enum km_err read_named_file(struct backup_key *key, const Kmw__BackupHead
     snprintf(next, sizeof(next), "%s.next", key->path);
 
     /* After the switch of a rotation, the current key is in the second file until it is renamed. */
-    enum km_err err = km_contents_read_master_key(header, key->path, &key->key, &key->file);
+    enum km_err err = km_backup_read_master_key(header, key->path, &key->key, &key->file);
     if (err == KM_ERR_DENIED && km_file_exists(next)) {
         km_log(KM_LOG_WARN, "trying %s instead", next);
-        err = km_contents_read_master_key(header, next, &key->key, &key->file);
+        err = km_backup_read_master_key(header, next, &key->key, &key->file);
     }
 
     return err;
@@ -54,8 +54,8 @@ static enum km_err read_source(struct backup_key *key, const Kmw__BackupHeader *
         return km_fail(error, KM_ERR_CONF, "only the server can read %s", source ? source : "it");
 
     KM_TRY(km_master_key_file_read(path, &file, error));
-    KM_TRY(km_contents_decode_master_key(header, path, km_bytes(file.data, file.len), &key->key,
-                                         error));
+    KM_TRY(
+        km_backup_decode_master_key(header, path, km_bytes(file.data, file.len), &key->key, error));
     key->file = km_secret_take(&file);
     return KM_OK;
 }
@@ -89,7 +89,7 @@ static enum km_err check_copy(const struct backup_key *key, const Kmw__BackupHea
                               "a copy on other storage, or leave out --master-key-copy",
                               key->copy_path, key->server.conf.name);
 
-    return km_contents_read_master_key(header, key->copy_path, &value, NULL);
+    return km_backup_read_master_key(header, key->copy_path, &value, NULL);
 }
 
 enum km_err backup_key_read(struct backup_key *key, const Kmw__BackupHeader *header)

@@ -27,7 +27,7 @@ bool backup_key_prepare(struct backup_key *key, const char *cluster);
 
 /* Reads the master key that `header` names, or checks the copy of it. If no option named a file
  * and the server's own is unusable, this only warns. Logs errors, which are those of
- * km_contents_read_master_key. */
+ * km_backup_read_master_key. */
 enum km_err backup_key_read(struct backup_key *key, const Kmw__BackupHeader *header) KM_CHECKED;
 
 /* Wipes and frees the members. */

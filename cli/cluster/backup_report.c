@@ -9,7 +9,7 @@
 #include "common/util/log.h"
 #include "common/util/result.h"
 #include "common/util/terminal.h"
-#include "server/recovery/contents.h"
+#include "server/recovery/needs.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -86,7 +86,7 @@ static void describe_needs(const Kmw__BackupHeader *header, const Kmw__BackupDon
         proofs.master_key_place = place.reason;
     }
 
-    km_contents_list_needs(header, &proofs, NULL /* stream */);
+    km_backup_list_needs(header, &proofs, NULL /* stream */);
 }
 
 enum cli_exit backup_report(const char *path, const Kmw__BackupHeader *header,
@@ -101,11 +101,11 @@ enum cli_exit backup_report(const char *path, const Kmw__BackupHeader *header,
     done.has_master_key = header->has_master_key;
     done.is_key_copy_shown = is_key_copy_shown;
     done.key_sets = key_sets;
-    done.n_key_sets = km_contents_needed_sets(header, key_sets);
+    done.n_key_sets = km_backup_needed_sets(header, key_sets);
 
     enum cli_exit code = cluster_call(cluster_connect(), &request, &reply);
     if (code != CLI_OK) {
-        km_contents_list_needs(header, &(struct km_proofs){0}, stdout);
+        km_backup_list_needs(header, &(struct km_proofs){0}, stdout);
         return KM_LOG_FAILURE(
             code, "%s is a complete backup, so keep it; but the cluster has not recorded it", path);
     }

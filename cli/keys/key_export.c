@@ -16,7 +16,7 @@
 #include "common/util/random_id.h"
 #include "common/util/text.h"
 #include "common/util/try.h"
-#include "server/store/store.h"
+#include "common/object/fingerprint.h"
 
 #include <openssl/decoder.h>
 #include <sys/param.h>

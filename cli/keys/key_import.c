@@ -19,8 +19,8 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
-#include "server/backend/builtin/crypto.h"
-#include "server/store/store.h"
+#include "server/backend/builtin/key_value.h"
+#include "common/object/fingerprint.h"
 
 #include <string.h>
 #include <sys/stat.h>

@@ -96,7 +96,7 @@ static enum km_err read_master_keys(struct job *job, const Kmw__BackupHeader *he
     km_secret_free(&key);
     if (!job->master_key)
         return KM_OK;
-    return km_contents_read_master_key(header, job->master_key, &job->old_key, NULL);
+    return km_backup_read_master_key(header, job->master_key, &job->old_key, NULL);
 }
 
 static enum km_err open_old_backend(struct job *job, ProtobufCBinaryData included)

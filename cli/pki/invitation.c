@@ -14,7 +14,6 @@
 #include "common/util/log.h"
 #include "common/util/text.h"
 #include "common/util/try.h"
-#include "server/backend/keyring.h"
 #include "server/backend/seal.h"
 
 #include <byteswap.h>
@@ -361,22 +360,30 @@ BIO *client_settings_format(const struct client_settings *settings)
 
 /* --- the secrets in a server's invitation --- */
 
-KM_DEFINE_CLEANUP(keyring_freep, struct km_keyring, km_keyring_free)
+/* Derives the key that a server's back end derives for the invitation's holder. */
+static enum km_err derive_key(const struct km_algorithms *crypto,
+                              const struct km_secret *master_key, ProtobufCBinaryData nonce,
+                              struct km_secret *ret)
+{
+    KM_TRY(km_secret_new(ret, KM_MASTER_KEY_LEN));
+
+    EVP_MAC_CTX *mac = km_seal_new_mac(crypto, master_key, KM_INVITATION_PURPOSE);
+    bool is_done = mac && EVP_MAC_update(mac, nonce.data, nonce.len) == 1 &&
+                   EVP_MAC_final(mac, ret->data, &(size_t){0}, ret->len) == 1;
+
+    EVP_MAC_CTX_free(mac);
+    return is_done ? KM_OK : KM_ERR_CRYPTO;
+}
 
 static enum km_err seal(Kmw__InvitationFile *file, ProtobufCBinaryData nonce,
                         const struct km_secret *master_key, ProtobufCBinaryData tls_key)
 {
     KM_CLEANUP(km_algorithms_close) struct km_algorithms crypto = {0};
-    KM_CLEANUP(keyring_freep) struct km_keyring *keyring = NULL;
     KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
     KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
 
-    /* Derive the key that a server's back end derives for the invitation's holder. */
     KM_TRY(km_algorithms_open(&crypto));
-    KM_TRY(km_keyring_new(&crypto, master_key, &keyring));
-    KM_TRY(km_secret_new(&key, KM_MASTER_KEY_LEN));
-    KM_TRY(km_keyring_mac(keyring, KM_INVITATION_PURPOSE, KM_MAC_CURRENT, nonce.data, nonce.len,
-                          key.data));
+    KM_TRY(derive_key(&crypto, master_key, nonce, &key));
 
     KM_TRY(km_secret_new(&content, KM_MASTER_KEY_LEN + tls_key.len));
     memcpy(content.data, master_key->data, KM_MASTER_KEY_LEN);

@@ -15,7 +15,7 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
-#include "server/backend/keyring.h"
+#include "server/backend/seal.h"
 #include "server/backend/secret_source.h"
 
 #include <stdlib.h>

@@ -14,7 +14,7 @@
 #include "common/util/quote.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/backend/keyring.h"
+#include "server/backend/seal.h"
 #include "server/backend/secret_source.h"
 
 #include <inttypes.h>

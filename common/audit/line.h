@@ -17,6 +17,7 @@
 #define KM_AUDIT_HASH_LEN 32
 #define KM_AUDIT_LINE_MAX (64 * 1024) /* bytes, including the newline */
 #define KM_AUDIT_VALUE_MAX 128        /* longer attribute values are truncated */
+#define KM_AUDIT_COPIES_MAX 64        /* of other servers' logs, on one server */
 
 /* How a record holds text; docs/formats/audit.md describes both formats. */
 #define KM_AUDIT_UNICODE_LEVEL 4   /* the feature level from which servers write format 2 */

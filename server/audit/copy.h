@@ -11,7 +11,6 @@
 #include "common/audit/line.h"
 #include "server/audit/audit.h"
 
-#define KM_AUDIT_COPIES_MAX 64
 #define KM_AUDIT_DIR_MAX 4096
 
 /* Verifies `len` bytes of whole lines and appends them durably to the copy of the log of `server`,

@@ -18,6 +18,7 @@
 #include "common/util/secret.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/backend/keyring.h"
+#include "server/backend/master_key_file.h"
 #include "common/object/object.pb-c.h"
 
 #include <stdbool.h>
@@ -173,8 +174,6 @@ struct km_backend_ops {
     enum km_backend_result (*probe)(struct km_backend *backend);
 };
 
-enum { KM_KEY_FILE_CURRENT, KM_KEY_FILE_NEXT, KM_KEY_FILES }; /* master_key, next_master_key */
-
 /* What a master key's file held when it was read. */
 struct km_key_file {
     bool has_key;
@@ -189,15 +188,6 @@ struct km_key_file {
 /* True if one of the files holds the key with this check value. */
 bool km_key_files_hold(const struct km_key_file files[KM_KEY_FILES],
                        const uint8_t check[KM_MASTER_CHECK_LEN]);
-
-/* What the monitor does in a rotation to a generated key (key_envelope.h), in this order. */
-enum km_key_step {
-    KM_KEY_STEP_OFFER,    /* replaces its ephemeral key pair, and returns the public key */
-    KM_KEY_STEP_GENERATE, /* takes public keys, and returns a new key's envelope for each */
-    KM_KEY_STEP_ACCEPT,   /* takes an envelope, and writes its key to next_master_key */
-    KM_KEY_STEP_PROMOTE,  /* takes that key's check value, and moves the file to master_key */
-    KM_KEY_STEP_TEST,     /* for any rotation: takes a key file's index, and tests its hardware */
-};
 
 /* The operations that only the built-in back end has. `state` is a packed kml.MasterKeyState.
  * Errors: KM_ERR_CLOSED if the key process is unavailable, or KM_ERR_BUSY if that is because its

@@ -9,7 +9,6 @@
  */
 #pragma once
 
-#include "server/backend/keyring.h"
 #include "server/backend/seal.h"
 
 #define KM_ENVELOPE_KEY_LEN 32 /* an X25519 public key or shared secret, RFC 7748 6.1 */

@@ -11,9 +11,6 @@
 #include "server/backend/seal.h"
 #include "common/object/metadata.h"
 
-#include <openssl/hmac.h>
-
-#include <assert.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
@@ -21,7 +18,6 @@
 #define MAC_LEN 32
 #define PURPOSES_MAX 8
 #define IDLE_MACS 8
-#define SALT "keymoot" /* for HKDF */
 
 /* Associated data of the sealed keys. Neither text is a valid kml.Metadata. */
 #define LABEL_PREFIX "keymoot "
@@ -49,28 +45,6 @@ struct km_keyring {
     struct purpose purposes[PURPOSES_MAX];
     size_t n_purposes;
 };
-
-/* --- check values --- */
-
-enum km_err km_master_key_check(const struct km_secret *key, uint8_t ret[KM_MASTER_CHECK_LEN])
-{
-    static const uint8_t text[] = "keymoot master key check v1";
-    uint8_t mac[MAC_LEN];
-
-    if (!HMAC(EVP_sha256(), key->data, (int)key->len, text, sizeof(text) - 1, mac, NULL))
-        return KM_ERR_CRYPTO;
-
-    memcpy(ret, mac, KM_MASTER_CHECK_LEN);
-    return KM_OK;
-}
-
-bool km_master_key_matches(const struct km_secret *key, const Kml__MasterKeyState *state)
-{
-    uint8_t check[KM_MASTER_CHECK_LEN];
-
-    return state && km_master_key_check(key, check) == KM_OK &&
-           km_master_check_is(state->check, check);
-}
 
 /* --- sets of keys --- */
 
@@ -117,8 +91,8 @@ static enum km_err add_mac_root(const struct km_algorithms *crypto, const struct
         memcpy(roots.data, keys->mac_roots.data, len);
     km_secret_free(&keys->mac_roots);
     keys->mac_roots = roots;
-    return km_seal_derive(crypto, master, SALT, strlen(SALT), MAC_ROOT_LABEL, roots.data + len,
-                          MAC_LEN);
+    return km_seal_derive(crypto, master, KM_SEAL_KDF_SALT, strlen(KM_SEAL_KDF_SALT),
+                          MAC_ROOT_LABEL, roots.data + len, MAC_LEN);
 }
 
 static enum km_err open_mac_roots(const struct km_algorithms *crypto,
@@ -347,27 +321,6 @@ enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryD
 
 /* --- MACs --- */
 
-/* Returns an HMAC context with the key that `root` yields for `purpose`, or NULL. */
-static EVP_MAC_CTX *new_mac(const struct km_algorithms *crypto, const struct km_secret *root,
-                            const char *purpose)
-{
-    uint8_t key[MAC_LEN];
-    char info[128];
-    int len = snprintf(info, sizeof(info), "keymoot mac v1 %s", purpose);
-
-    assert(len > 0 && (size_t)len < sizeof(info));
-
-    EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(crypto->hmac[km_algorithms_hash_index(CKM_SHA256)]);
-    if (ctx && (km_seal_derive(crypto, root, SALT, strlen(SALT), info, key, sizeof(key)) != KM_OK ||
-                EVP_MAC_init(ctx, key, sizeof(key), NULL) != 1)) {
-        EVP_MAC_CTX_free(ctx);
-        ctx = NULL;
-    }
-
-    km_wipe(key, sizeof(key));
-    return ctx;
-}
-
 static enum km_err compute_mac(EVP_MAC_CTX *ctx, const uint8_t *data, size_t len,
                                uint8_t ret[MAC_LEN])
 {
@@ -461,7 +414,7 @@ enum km_err km_keyring_mac(struct km_keyring *keyring, const char *purpose, uint
 
     enum km_err err = find_root(&keyring->keys, purpose, generation, &root);
     if (!err && !ctx)
-        ctx = new_mac(keyring->crypto, &root, purpose);
+        ctx = km_seal_new_mac(keyring->crypto, &root, purpose);
     if (!err)
         err = compute_mac(ctx, data, len, ret);
 

@@ -7,30 +7,24 @@
 #pragma once
 
 #include "common/util/secret.h"
-#include "common/object/builtin_seal_format.h"
+#include "server/backend/seal.h"
 #include "server/store/log.pb-c.h"
 
-#define KM_MASTER_KEY_LEN 32
 #define KM_OLD_MASTER_KEYS_MAX 16 /* not yet retired */
-
-/* For km_keyring_mac: derives the key that seals a server's invitation from its nonce. */
-#define KM_INVITATION_PURPOSE "invitation"
 
 /* Generations of MAC keys. Each rotation begins the next one. */
 #define KM_MAC_FIRST 0u           /* for values that must never change */
 #define KM_MAC_CURRENT UINT32_MAX /* the keyring's newest */
 
-struct km_algorithms;
 struct km_keyring;
-
-/* Computes the public value that identifies a master key: a truncated HMAC-SHA-256 of a fixed text.
- * Errors: KM_ERR_CRYPTO. */
-enum km_err km_master_key_check(const struct km_secret *key,
-                                uint8_t ret[KM_MASTER_CHECK_LEN]) KM_CHECKED;
 
 /* True if `key` is the one master key that `state` needs. False if `state` is NULL or names none.
  */
-bool km_master_key_matches(const struct km_secret *key, const Kml__MasterKeyState *state);
+static inline bool km_master_key_matches(const struct km_secret *key,
+                                         const Kml__MasterKeyState *state)
+{
+    return state && km_master_key_has_check(key, state->check);
+}
 
 /* Creates the keyring of a cluster whose first master key is `key` (copied). `crypto` is borrowed
  * for the keyring's lifetime. Errors: KM_ERR_ARG (length), KM_ERR_NOMEM, KM_ERR_CRYPTO. */

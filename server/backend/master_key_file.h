@@ -8,8 +8,19 @@
 #pragma once
 
 #include "common/util/file.h"
-#include "server/backend/backend.h"
+#include "server/backend/seal.h"
 #include "server/backend/storage_key.h"
+
+enum { KM_KEY_FILE_CURRENT, KM_KEY_FILE_NEXT, KM_KEY_FILES }; /* master_key, next_master_key */
+
+/* What the monitor does in a rotation to a generated key (key_envelope.h), in this order. */
+enum km_key_step {
+    KM_KEY_STEP_OFFER,    /* replaces its ephemeral key pair, and returns the public key */
+    KM_KEY_STEP_GENERATE, /* takes public keys, and returns a new key's envelope for each */
+    KM_KEY_STEP_ACCEPT,   /* takes an envelope, and writes its key to next_master_key */
+    KM_KEY_STEP_PROMOTE,  /* takes that key's check value, and moves the file to master_key */
+    KM_KEY_STEP_TEST,     /* for any rotation: takes a key file's index, and tests its hardware */
+};
 
 /* Writes a file with `key`, or with a new key if that is NULL, encrypted under `storage`. Errors:
  * those of km_file_write and km_storage_seal. */

@@ -9,17 +9,40 @@
 
 #include <openssl/core_names.h>
 #include <openssl/err.h>
+#include <openssl/hmac.h>
 #include <openssl/params.h>
 #include <openssl/rand.h>
 
+#include <assert.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define SALT_OFFSET 1
 #define TAG_LEN 16
 #define KEY_LEN 32
+#define MAC_LEN 32
 #define IV_LEN 12
 #define SECRET_MAX (65536 + 64) /* bytes of the longest attribute value, packed */
+
+enum km_err km_master_key_check(const struct km_secret *key, uint8_t ret[KM_MASTER_CHECK_LEN])
+{
+    static const uint8_t text[] = "keymoot master key check v1";
+    uint8_t mac[MAC_LEN];
+
+    if (!HMAC(EVP_sha256(), key->data, (int)key->len, text, sizeof(text) - 1, mac, NULL))
+        return KM_ERR_CRYPTO;
+
+    memcpy(ret, mac, KM_MASTER_CHECK_LEN);
+    return KM_OK;
+}
+
+bool km_master_key_has_check(const struct km_secret *key, ProtobufCBinaryData check)
+{
+    uint8_t own[KM_MASTER_CHECK_LEN];
+
+    return km_master_key_check(key, own) == KM_OK && km_master_check_is(check, own);
+}
 
 enum km_err km_seal_derive(const struct km_algorithms *crypto, const struct km_secret *master_key,
                            const void *salt, size_t salt_len, const char *info, uint8_t *ret,
@@ -126,4 +149,25 @@ enum km_err km_unseal(const struct km_algorithms *crypto, const struct km_master
 
     *ret = km_secret_take(&secret);
     return KM_OK;
+}
+
+EVP_MAC_CTX *km_seal_new_mac(const struct km_algorithms *crypto, const struct km_secret *root,
+                             const char *purpose)
+{
+    uint8_t key[MAC_LEN];
+    char info[128];
+    int len = snprintf(info, sizeof(info), "keymoot mac v1 %s", purpose);
+
+    assert(len > 0 && (size_t)len < sizeof(info));
+
+    EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(crypto->hmac[km_algorithms_hash_index(CKM_SHA256)]);
+    if (ctx && (km_seal_derive(crypto, root, KM_SEAL_KDF_SALT, strlen(KM_SEAL_KDF_SALT), info, key,
+                               sizeof(key)) != KM_OK ||
+                EVP_MAC_init(ctx, key, sizeof(key), NULL) != 1)) {
+        EVP_MAC_CTX_free(ctx);
+        ctx = NULL;
+    }
+
+    km_wipe(key, sizeof(key));
+    return ctx;
 }

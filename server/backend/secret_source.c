@@ -17,7 +17,7 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/tls_key.h"
-#include "server/backend/keyring.h"
+#include "server/backend/seal.h"
 
 #include <openssl/crypto.h>
 #include <openssl/err.h>
@@ -188,11 +188,6 @@ static bool mac_passphrase(const struct km_secret *key, const struct km_secret *
                      phrase->len, ret, 32, NULL) != NULL;
 }
 
-static bool is_wanted(const struct km_secret *key, ProtobufCBinaryData wanted)
-{
-    return km_master_key_matches(key, &(Kml__MasterKeyState){.check = wanted});
-}
-
 /* Overwrites `key` if the passphrase, saved in another way, gives the wanted one. */
 static enum km_err try_other_forms(const struct km_secret *phrase, const char *cluster,
                                    ProtobufCBinaryData wanted, struct km_secret *key,
@@ -204,7 +199,7 @@ static enum km_err try_other_forms(const struct km_secret *phrase, const char *c
     } forms[] = {{"", ""}, {"", "\r"}, {KM_TEXT_BOM, "\r"}, {KM_TEXT_BOM, ""}};
     const ProtobufCBinaryData line = km_text_line(km_bytes(phrase->data, phrase->len));
 
-    for (size_t i = 0; i < KM_COUNT(forms) && !is_wanted(key, wanted); i++) {
+    for (size_t i = 0; i < KM_COUNT(forms) && !km_master_key_has_check(key, wanted); i++) {
         KM_CLEANUP(km_secret_free) struct km_secret form = KM_SECRET_EMPTY;
         KM_CLEANUP(km_secret_free) struct km_secret other = KM_SECRET_EMPTY;
         size_t n_before = strlen(forms[i].before);
@@ -219,7 +214,7 @@ static enum km_err try_other_forms(const struct km_secret *phrase, const char *c
 
         KM_TRY(allocate("the passphrase", KEY_LEN, &other, error));
         KM_TRY(run_scrypt(&form, cluster, &other, error));
-        if (is_wanted(&other, wanted))
+        if (km_master_key_has_check(&other, wanted))
             memcpy(key->data, other.data, KEY_LEN);
     }
 

@@ -10,6 +10,7 @@
 #pragma once
 
 #include "common/util/error.h"
+#include "common/wire/member.h"
 #include "server/store/store_members.h"
 
 #include <stdbool.h>
@@ -19,7 +20,6 @@
 /* Bytes queued per peer. Further messages are dropped. */
 #define KM_LINK_QUEUE_MAX (32u * 1024 * 1024)
 #define KM_LINK_MESSAGE_MAX (1024u * 1024 * 1024)
-#define KM_LINK_REASON_MAX 224 /* bytes, including the terminating NUL */
 
 struct km_link;
 struct km_tls;

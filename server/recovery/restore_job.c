@@ -71,7 +71,7 @@ enum km_err km_restore_read_header(struct km_restore_job *job)
     KM_TRY(km_backup_read(job->options->from, &job->backup));
 
     const char *cluster = job->backup.header->cluster;
-    km_contents_print_header(&job->backup);
+    km_backup_print_header(&job->backup);
     if (job->conf && strcmp(job->conf->cluster, cluster) != 0)
         return KM_LOG_FAILURE(
             KM_ERR_CONF,
@@ -120,7 +120,7 @@ enum km_err km_restore_read_inputs(struct km_restore_job *job)
 
     /* --master-key names the file to read, or a new one to which the backup's key is written. */
     if (path && (job->has_key_file || !will_write))
-        err = km_contents_read_master_key(job->backup.header, path, &job->named_key, NULL);
+        err = km_backup_read_master_key(job->backup.header, path, &job->named_key, NULL);
     else if (path)
         err = km_restore_prepare_storage_key(job);
 
@@ -165,7 +165,7 @@ static enum km_err read_configured_key(const struct km_restore_job *job, struct 
         km_secret_free(ret);
         err = km_master_key_find(sources[i], job->conf->cluster,
                                  job->backup.header->master_key_check, ret, error);
-        if (!err && km_contents_needs_master_key(job->backup.header, ret))
+        if (!err && km_master_key_has_check(ret, job->backup.header->master_key_check))
             return KM_OK;
     }
 
@@ -226,7 +226,7 @@ static enum km_err find_key_sets(struct km_restore_job *job)
     enum km_err err = KM_OK;
     uint32_t numbers[KM_KEYSETS_MAX];
 
-    if (km_contents_needed_sets(job->backup.header, numbers) == 0)
+    if (km_backup_needed_sets(job->backup.header, numbers) == 0)
         return KM_OK;
 
     /* A server without an HSM is fine if another member can have one. */
@@ -257,7 +257,7 @@ static enum km_err take_included_master_key(struct km_restore_job *job)
                               job->options->from);
 
     memcpy(job->master_key.data, included->data, included->len);
-    if (!km_contents_needs_master_key(job->backup.header, &job->master_key))
+    if (!km_master_key_has_check(&job->master_key, job->backup.header->master_key_check))
         return KM_LOG_FAILURE(KM_ERR_CORRUPT,
                               "%s includes the wrong master key; use another backup",
                               job->options->from);
@@ -273,8 +273,8 @@ static enum km_err check_included_file(struct km_restore_job *job)
     struct km_secret derived = KM_SECRET_EMPTY;
     struct km_error error = {0};
 
-    enum km_err err = km_contents_decode_master_key(job->backup.header, from,
-                                                    job->payload.master_key_file, &derived, &error);
+    enum km_err err = km_backup_decode_master_key(job->backup.header, from,
+                                                  job->payload.master_key_file, &derived, &error);
     km_secret_free(&derived);
     if (!err)
         return KM_OK;
@@ -395,7 +395,7 @@ void km_restore_begin_history(struct km_restore_job *job)
     record.time_ms = header->time_ms;
     record.has_master_key = header->has_master_key;
     record.key_sets = key_sets;
-    record.n_key_sets = km_contents_needed_sets(header, key_sets);
+    record.n_key_sets = km_backup_needed_sets(header, key_sets);
 
     km_store_set_backup(job->store, &record);
     km_store_begin_review(job->store);

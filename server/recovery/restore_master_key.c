@@ -77,8 +77,8 @@ static bool holds_backups_key(const struct km_restore_job *job, const char *path
     KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
 
     return km_master_key_file_read(path, &content, NULL) == KM_OK &&
-           km_contents_decode_master_key(job->backup.header, path,
-                                         km_bytes(content.data, content.len), &key, NULL) == KM_OK;
+           km_backup_decode_master_key(job->backup.header, path,
+                                       km_bytes(content.data, content.len), &key, NULL) == KM_OK;
 }
 
 /* The steps that may need root: reading the backup, and using the TPM. */

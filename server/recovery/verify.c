@@ -55,7 +55,7 @@ static void print_needs(const struct km_restore_job *job)
         .master_key_place = find_key_copy(job, is_server, source),
         .spare_evidence = "such as this one",
         .spare_sets = sets,
-        .n_spare_sets = is_spare ? km_contents_needed_sets(header, sets) : 0,
+        .n_spare_sets = is_spare ? km_backup_needed_sets(header, sets) : 0,
         .has_hsm_only_keys = is_spare && !job->options->header_only,
     };
 
@@ -66,7 +66,7 @@ static void print_needs(const struct km_restore_job *job)
                  "confirm-spare %s`, once.\n",
                  km_keyset_fingerprint(km_keyset_list_find(&list, sets[i]), fingerprint));
 
-    km_contents_list_needs(header, &proofs, stdout);
+    km_backup_list_needs(header, &proofs, stdout);
 }
 
 enum km_err km_verify_backup(const struct km_server_conf *conf,

@@ -10,6 +10,7 @@
  */
 #pragma once
 
+#include "common/object/fingerprint.h"
 #include "common/util/error.h"
 #include "common/util/identity.h"
 #include "server/store/log.pb-c.h"
@@ -39,37 +40,15 @@
 #define KM_OBJECTS_PER_COMMAND 64
 #define KM_USES_PER_COMMAND 1024 /* ids in one kml.ObjectsUsed */
 
-#define KM_FINGERPRINT_LEN 16
-#define KM_FINGERPRINT_VALUE_LEN 12 /* the bytes that depend only on the key's value */
-
-/* Identifies key material: all objects with the same secret or public key have the same
- * fingerprint. It is the truncated SHA-256 of Metadata.secret_id (secret keys) or of
- * CKA_PUBLIC_KEY_INFO. The length is 0 if the fingerprint is unknown or the object is not a key.
- *
- * The bytes after KM_FINGERPRINT_VALUE_LEN are XORed with Metadata.namespace_tag. Equal keys of two
- * KMIP namespaces are therefore unrelated, but each is *related* to an equal key of no namespace.
- */
-struct km_fingerprint {
-    uint8_t data[KM_FINGERPRINT_LEN];
-    size_t len;
-};
-
 /* Returns the fingerprint of an object, given its CKO_ class and its packed kml.Metadata. */
 struct km_fingerprint km_fingerprint_of(uint64_t class, const uint8_t *metadata,
                                         size_t metadata_len);
-
-/* The same for unpacked metadata. A new object may have none before its back end has sealed it. */
-struct km_fingerprint km_fingerprint_of_metadata(const Kml__Metadata *metadata);
 
 #define KM_ANCESTORS_MAX 16 /* token keys that one session object descends from */
 
 /* True if the untrusted metadata `packed` passes the store's checks, has valid attribute values,
  * and is that of a session object exactly if `is_session`. */
 bool km_metadata_is_well_formed(ProtobufCBinaryData packed, bool is_session);
-
-/* Copies a fingerprint from a message. The result has length 0 unless it has KM_FINGERPRINT_LEN
- * bytes. */
-struct km_fingerprint km_fingerprint_from(ProtobufCBinaryData fingerprint);
 
 enum km_state_kind {
     KM_STATE_OF_FINGERPRINT = 'F', /* a key with all its copies, and both halves of a pair */

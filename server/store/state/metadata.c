@@ -4,8 +4,8 @@
  * from it. The metadata stays packed. It is checked on entry to be canonical (unpacking and packing
  * it yields the same bytes), so it can be scanned without being unpacked. Any thread.
  */
+#include "common/object/metadata.h"
 #include "common/pkcs11/attr.h"
-#include "common/util/sha256.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/store/state/bytes.h"
@@ -14,8 +14,6 @@
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
-
-#define SECRET_ID_LEN 16
 
 /* Bytes charged to a quota for the numeric fields, key state and framing of an object. */
 #define NUMBERS_CHARGE 64
@@ -80,37 +78,6 @@ bool km_packed_read_attr(struct km_packed *metadata, uint64_t *ret_type,
     return true;
 }
 
-static struct km_fingerprint fingerprint_of(ProtobufCBinaryData source)
-{
-    uint8_t digest[KM_DIGEST_LEN];
-
-    if (source.len == 0)
-        return (struct km_fingerprint){.len = 0};
-
-    km_sha256(source.data, source.len, digest);
-    return km_fingerprint_from(km_bytes(digest, KM_FINGERPRINT_LEN));
-}
-
-struct km_fingerprint km_fingerprint_toggle_tag(struct km_fingerprint fingerprint, uint32_t tag)
-{
-    for (size_t i = KM_FINGERPRINT_VALUE_LEN; i < fingerprint.len; i++, tag >>= 8)
-        fingerprint.data[i] ^= (uint8_t)tag;
-
-    return fingerprint;
-}
-
-struct km_fingerprint km_fingerprint_from(ProtobufCBinaryData field)
-{
-    struct km_fingerprint fingerprint = {.len = 0};
-
-    if (field.len == KM_FINGERPRINT_LEN) {
-        memcpy(fingerprint.data, field.data, KM_FINGERPRINT_LEN);
-        fingerprint.len = KM_FINGERPRINT_LEN;
-    }
-
-    return fingerprint;
-}
-
 struct km_fingerprint km_fingerprint_of(uint64_t class, const uint8_t *metadata,
                                         size_t metadata_len)
 {
@@ -123,7 +90,7 @@ struct km_fingerprint km_fingerprint_of(uint64_t class, const uint8_t *metadata,
     /* Fields are packed in the order of their numbers. */
     while (class == CKO_SECRET_KEY && read_field(&c, &number, &bytes, &value)) {
         if (number == METADATA_SECRET_ID)
-            secret = fingerprint_of(bytes);
+            secret = km_fingerprint_of_source(bytes);
         else if (number == METADATA_NAMESPACE_TAG)
             secret = km_fingerprint_toggle_tag(secret, (uint32_t)value);
     }
@@ -131,23 +98,9 @@ struct km_fingerprint km_fingerprint_of(uint64_t class, const uint8_t *metadata,
     while ((class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY) &&
            km_packed_read_attr(&c, &value, &bytes))
         if (value == CKA_PUBLIC_KEY_INFO)
-            return fingerprint_of(bytes);
+            return km_fingerprint_of_source(bytes);
 
     return secret;
-}
-
-struct km_fingerprint km_fingerprint_of_metadata(const Kml__Metadata *metadata)
-{
-    bool is_asymmetric = metadata->class_ == CKO_PUBLIC_KEY || metadata->class_ == CKO_PRIVATE_KEY;
-    ProtobufCBinaryData source = {0};
-
-    if (metadata->class_ == CKO_SECRET_KEY && metadata->secret_id.len == SECRET_ID_LEN)
-        source = metadata->secret_id;
-    for (size_t i = 0; is_asymmetric && i < metadata->n_attrs; i++)
-        if (metadata->attrs[i]->type == CKA_PUBLIC_KEY_INFO)
-            source = metadata->attrs[i]->value;
-
-    return km_fingerprint_toggle_tag(fingerprint_of(source), metadata->namespace_tag);
 }
 
 struct km_charge km_record_charge(const struct km_record *record)
@@ -310,7 +263,7 @@ static enum km_err check_fields(const Kml__Metadata *metadata, struct km_error *
     if (metadata->n_ancestors > KM_ANCESTORS_MAX ||
         metadata->n_ancestors != metadata->n_ancestors_revised)
         return km_fail(error, KM_ERR_CORRUPT, "the object's ancestors are malformed");
-    if (metadata->secret_id.len != 0 && metadata->secret_id.len != SECRET_ID_LEN)
+    if (metadata->secret_id.len != 0 && metadata->secret_id.len != KM_SECRET_ID_LEN)
         return km_fail(error, KM_ERR_CORRUPT, "the object's fingerprint has the wrong length");
 
     return KM_OK;

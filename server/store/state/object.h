@@ -149,9 +149,6 @@ bool km_record_name_is_used(const struct km_state *state, const struct km_token_
                             const struct km_record *record, CK_ATTRIBUTE_TYPE type,
                             bool only_private, struct km_record *const *pending, size_t n_pending);
 
-/* Moves a fingerprint into the namespace with this tag, or out of it. */
-struct km_fingerprint km_fingerprint_toggle_tag(struct km_fingerprint fingerprint, uint32_t tag);
-
 /* --- fingerprint.c --- */
 
 /* Add a record to its token's fingerprint index, or remove it. No effect without a fingerprint. */
