@@ -62,10 +62,27 @@ common_libkmtools_la_SOURCES = \
 	common/audit/verifier.h \
 	common/backup/file.c \
 	common/backup/file.h \
+	common/backup/needs.c \
+	common/backup/needs.h \
 	common/backup/share_entry.c \
 	common/backup/share_entry.h \
 	common/backup/shares.c \
 	common/backup/shares.h \
+	common/config/conf.c \
+	common/config/conf.h \
+	common/config/conf_hsm.c \
+	common/config/conf_hsm.h \
+	common/config/hsm_conf.c \
+	common/config/hsm_conf.h \
+	common/config/hsm_presets.def \
+	common/config/known_servers.c \
+	common/config/known_servers.h \
+	common/config/offline.c \
+	common/config/offline.h \
+	common/config/service_user.c \
+	common/config/service_user.h \
+	common/crypto/algorithms.c \
+	common/crypto/algorithms.h \
 	common/crypto/invitation.c \
 	common/crypto/invitation.h \
 	common/crypto/issuer.c \
@@ -97,6 +114,12 @@ common_libkmtools_la_SOURCES = \
 	common/object/pubkey.h \
 	common/object/usability.c \
 	common/object/usability.h \
+	common/plaintext/key_encoding.c \
+	common/plaintext/key_import.c \
+	common/plaintext/key_value.h \
+	common/plaintext/loaded_key.c \
+	common/plaintext/loaded_key.h \
+	common/plaintext/secret_key.c \
 	common/policy/action.c \
 	common/policy/action.h \
 	common/policy/actions.def \
@@ -143,6 +166,16 @@ common_libkmtools_la_SOURCES = \
 	common/program/times.h \
 	common/program/values.c \
 	common/program/values.h \
+	common/seal/key_envelope.c \
+	common/seal/key_envelope.h \
+	common/seal/master_key_file.c \
+	common/seal/master_key_file.h \
+	common/seal/seal.c \
+	common/seal/seal.h \
+	common/seal/secret_source.c \
+	common/seal/secret_source.h \
+	common/seal/storage_key.c \
+	common/seal/storage_key.h \
 	common/util/arena.c \
 	common/util/arena.h \
 	common/util/array.h \

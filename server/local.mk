@@ -410,10 +410,8 @@ server_only_sources = \
 	server/service/state/warnings.h
 endif
 
-# The command line links parts of the rest, which must not need the libraries of the server.
+# `key restore` links parts of the rest, which must not need the libraries of the server.
 server_libkmserver_a_SOURCES = $(server_only_sources) \
-	server/backend/algorithms.c \
-	server/backend/algorithms.h \
 	server/backend/backend.c \
 	server/backend/backend.h \
 	server/backend/builtin/builtin.c \
@@ -432,46 +430,19 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/backend/builtin/key_backend.h \
 	server/backend/builtin/key_child.c \
 	server/backend/builtin/key_child.h \
-	server/backend/builtin/key_encoding.c \
 	server/backend/builtin/key_files.c \
 	server/backend/builtin/key_generate.c \
-	server/backend/builtin/key_import.c \
 	server/backend/builtin/key_process.c \
 	server/backend/builtin/key_process.h \
-	server/backend/builtin/key_value.h \
-	server/backend/builtin/secret_key.c \
 	server/backend/hsm.h \
-	server/backend/hsm_conf.c \
-	server/backend/hsm_conf.h \
-	server/backend/hsm_presets.def \
 	server/backend/hsm_record.c \
 	server/backend/hsm_record.h \
 	server/backend/key_cache.c \
 	server/backend/key_cache.h \
-	server/backend/key_envelope.c \
-	server/backend/key_envelope.h \
 	server/backend/keyring.c \
 	server/backend/keyring.h \
-	server/backend/loaded_key.c \
-	server/backend/loaded_key.h \
-	server/backend/master_key_file.c \
-	server/backend/master_key_file.h \
 	server/backend/router.c \
 	server/backend/router.h \
-	server/backend/seal.c \
-	server/backend/seal.h \
-	server/backend/secret_source.c \
-	server/backend/secret_source.h \
-	server/backend/storage_key.c \
-	server/backend/storage_key.h \
-	server/config/conf.c \
-	server/config/conf.h \
-	server/config/conf_hsm.c \
-	server/config/conf_hsm.h \
-	server/config/offline.c \
-	server/config/offline.h \
-	server/config/service_user.c \
-	server/config/service_user.h \
 	server/policy/algorithm.c \
 	server/policy/algorithm.h \
 	server/policy/attributes.h \
@@ -499,10 +470,6 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/recovery/backup_object.h \
 	server/recovery/contents.c \
 	server/recovery/contents.h \
-	server/recovery/known_servers.c \
-	server/recovery/known_servers.h \
-	server/recovery/needs.c \
-	server/recovery/needs.h \
 	server/recovery/signer.c \
 	server/recovery/signer.h \
 	server/store/cluster/audit.c \

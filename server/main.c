@@ -5,13 +5,13 @@
  * as one line with a remedy.
  */
 #include "server/backend/pkcs11/child/child.h"
-#include "server/backend/secret_source.h"
-#include "server/config/conf.h"
-#include "server/config/service_user.h"
+#include "common/seal/secret_source.h"
+#include "common/config/conf.h"
+#include "common/config/service_user.h"
 #include "server/disk/disk_full.h"
 #include "server/preflight/preflight.h"
 #include "server/recovery/data_dir.h"
-#include "server/recovery/known_servers.h"
+#include "common/config/known_servers.h"
 #include "server/recovery/recovery.h"
 #include "server/server.h"
 #include "server/tools/ceremony.h"

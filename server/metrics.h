@@ -5,7 +5,7 @@
 #pragma once
 
 #include "common/net/http.h"
-#include "server/config/conf.h"
+#include "common/config/conf.h"
 #include "server/net/client_listener.h"
 #include "server/service/service.h"
 

@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include "server/config/conf.h"
+#include "common/config/conf.h"
 #include "server/service/service.h"
 
 #include <uv.h>

@@ -20,7 +20,7 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/tls.h"
-#include "server/recovery/needs.h"
+#include "common/backup/needs.h"
 
 #include <errno.h>
 #include <inttypes.h>

@@ -9,8 +9,8 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
-#include "server/backend/secret_source.h"
-#include "server/recovery/needs.h"
+#include "common/seal/secret_source.h"
+#include "common/backup/needs.h"
 
 bool backup_key_prepare(struct backup_key *key, const char *cluster)
 {

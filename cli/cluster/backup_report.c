@@ -9,7 +9,7 @@
 #include "common/util/log.h"
 #include "common/util/result.h"
 #include "common/util/terminal.h"
-#include "server/recovery/needs.h"
+#include "common/backup/needs.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

@@ -12,7 +12,7 @@
 #include "common/util/log.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/backend/master_key_file.h"
+#include "common/seal/master_key_file.h"
 
 #include <inttypes.h>
 #include <string.h>

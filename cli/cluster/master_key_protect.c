@@ -9,9 +9,9 @@
 
 #include "common/util/log.h"
 #include "common/util/try.h"
-#include "server/backend/master_key_file.h"
-#include "server/backend/secret_source.h"
-#include "server/config/conf.h"
+#include "common/seal/master_key_file.h"
+#include "common/seal/secret_source.h"
+#include "common/config/conf.h"
 
 #include <string.h>
 

@@ -2,13 +2,13 @@
  *
  * The help texts of the commands that keymootd implements: cluster init, restore, backup verify and
  * recover (server/recovery), and the HSM ceremonies (server/tools/ceremony.c). Most of their
- * options are in server/config/offline.c. Main thread.
+ * options are in common/config/offline.c. Main thread.
  */
 #include "cli/core/cli.h"
 #include "cli/core/daemon.h"
 
 #include "common/util/array.h"
-#include "server/config/offline.h"
+#include "common/config/offline.h"
 
 #include <assert.h>
 #include <stdlib.h>

@@ -7,7 +7,7 @@
 
 #include "common/program/process.h"
 #include "common/wire/tls_key.h"
-#include "server/backend/storage_key.h"
+#include "common/seal/storage_key.h"
 
 /* For a variable that starts as KM_SERVICE_CONFIG, so that a command works as messages print it. */
 /* clang-format off */

@@ -10,7 +10,7 @@
 #include "common/util/file.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/util/quote.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 
 #include <errno.h>
 #include <libgen.h>

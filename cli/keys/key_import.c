@@ -19,7 +19,7 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
-#include "server/backend/builtin/key_value.h"
+#include "common/plaintext/key_value.h"
 #include "common/object/fingerprint.h"
 
 #include <string.h>

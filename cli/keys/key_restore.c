@@ -14,7 +14,7 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/builtin/builtin.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 #include "common/object/metadata.h"
 #include "server/recovery/backup_object.h"
 #include "server/recovery/contents.h"

@@ -8,7 +8,7 @@
 #include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 
 #include <string.h>
 #include <unistd.h>

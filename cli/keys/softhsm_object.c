@@ -11,7 +11,7 @@
 #include "common/util/openssl_cleanup.h"
 #include "common/util/try.h"
 #include "common/wire/x509.h"
-#include "server/backend/builtin/key_value.h"
+#include "common/plaintext/key_value.h"
 #include "common/object/pubkey.h"
 
 #include <inttypes.h>

@@ -19,7 +19,7 @@
 #include "common/util/terminal.h"
 #include "common/util/text.h"
 #include "common/util/try.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 
 #include <libgen.h>
 #include <openssl/err.h>

@@ -15,7 +15,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
-#include "server/config/conf.h"
+#include "common/config/conf.h"
 
 #include <signal.h>
 #include <stdlib.h>

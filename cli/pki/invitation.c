@@ -14,7 +14,7 @@
 #include "common/util/log.h"
 #include "common/util/text.h"
 #include "common/util/try.h"
-#include "server/backend/seal.h"
+#include "common/seal/seal.h"
 
 #include <byteswap.h>
 #include <errno.h>

@@ -7,7 +7,7 @@
 
 #include "common/util/file.h"
 #include "common/util/log.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include "server/config/conf.h"
+#include "common/config/conf.h"
 
 #include <limits.h>
 

@@ -6,7 +6,7 @@
 #include "cli/core/cli.h"
 
 #include "common/util/log.h"
-#include "server/backend/master_key_file.h"
+#include "common/seal/master_key_file.h"
 
 enum cli_exit cli_pki_master_key(void)
 {

@@ -13,9 +13,9 @@
 #include "common/util/quote.h"
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
-#include "server/backend/secret_source.h"
-#include "server/config/conf.h"
-#include "server/recovery/known_servers.h"
+#include "common/seal/secret_source.h"
+#include "common/config/conf.h"
+#include "common/config/known_servers.h"
 
 #include <string.h>
 

@@ -15,8 +15,8 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
-#include "server/backend/seal.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/seal.h"
+#include "common/seal/secret_source.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -14,8 +14,8 @@
 #include "common/util/quote.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/backend/seal.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/seal.h"
+#include "common/seal/secret_source.h"
 
 #include <inttypes.h>
 #include <openssl/rand.h>

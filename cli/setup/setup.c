@@ -16,9 +16,9 @@
 #include "common/util/quote.h"
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
-#include "server/backend/master_key_file.h"
-#include "server/backend/secret_source.h"
-#include "server/config/service_user.h"
+#include "common/seal/master_key_file.h"
+#include "common/seal/secret_source.h"
+#include "common/config/service_user.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -9,7 +9,7 @@
 #include "cli/client/cluster.h"
 
 #include "common/util/secret.h"
-#include "server/backend/storage_key.h"
+#include "common/seal/storage_key.h"
 
 #include <sys/types.h>
 

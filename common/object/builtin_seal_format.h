@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The unencrypted header of the built-in back end's seals (server/backend/seal.h). The store reads
+ * The unencrypted header of the built-in back end's seals (common/seal/seal.h). The store reads
  * it without having any key.
  */
 #pragma once

@@ -18,7 +18,7 @@
 #include "common/util/secret.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/backend/keyring.h"
-#include "server/backend/master_key_file.h"
+#include "common/seal/master_key_file.h"
 #include "common/object/object.pb-c.h"
 
 #include <stdbool.h>

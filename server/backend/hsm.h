@@ -12,7 +12,7 @@
 #pragma once
 
 #include "server/backend/backend.h"
-#include "server/backend/hsm_conf.h"
+#include "common/config/hsm_conf.h"
 #include "server/backend/hsm_record.h"
 
 struct km_store;

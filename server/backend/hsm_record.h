@@ -7,7 +7,7 @@
 
 #include "common/pkcs11/mech.h"
 #include "common/wire/wire.pb-c.h"
-#include "server/backend/hsm_conf.h"
+#include "common/config/hsm_conf.h"
 #include "common/object/hsm_seal_format.h"
 
 #include <stdbool.h>

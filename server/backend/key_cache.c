@@ -9,7 +9,7 @@
 #include "common/util/hash_table.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/backend/seal.h"
+#include "common/seal/seal.h"
 #include "common/object/metadata.h"
 
 #include <assert.h>

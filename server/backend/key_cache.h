@@ -6,7 +6,7 @@
  */
 #pragma once
 
-#include "server/backend/loaded_key.h"
+#include "common/plaintext/loaded_key.h"
 #include "common/object/object.pb-c.h"
 
 /* Bytes of metadata plus seal. A larger key is not cached. */

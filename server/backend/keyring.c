@@ -8,7 +8,7 @@
 
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/backend/seal.h"
+#include "common/seal/seal.h"
 #include "common/object/metadata.h"
 
 #include <pthread.h>

@@ -7,7 +7,7 @@
 #pragma once
 
 #include "common/util/secret.h"
-#include "server/backend/seal.h"
+#include "common/seal/seal.h"
 #include "server/store/log.pb-c.h"
 
 #define KM_OLD_MASTER_KEYS_MAX 16 /* not yet retired */

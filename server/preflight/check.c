@@ -10,8 +10,8 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "server/backend/process/child_spawn.h"
-#include "server/backend/secret_source.h"
-#include "server/config/service_user.h"
+#include "common/seal/secret_source.h"
+#include "common/config/service_user.h"
 #include "common/util/result.h"
 
 #include <jansson.h>

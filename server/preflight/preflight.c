@@ -14,10 +14,10 @@
 #include "server/backend/builtin/key_backend.h"
 #include "server/backend/process/monitor.h"
 #include "server/backend/process/sandbox.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 #include "server/net/listener.h"
 #include "server/recovery/data_dir.h"
-#include "server/recovery/known_servers.h"
+#include "common/config/known_servers.h"
 #include "server/util/thread.h"
 
 #include <errno.h>

@@ -7,7 +7,7 @@
 #pragma once
 
 #include "common/util/secret.h"
-#include "server/config/conf.h"
+#include "common/config/conf.h"
 
 #include <stdbool.h>
 

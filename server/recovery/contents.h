@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include "server/recovery/needs.h"
+#include "common/backup/needs.h"
 #include "server/store/store.h"
 
 #define KM_CONTENTS_TEXT_MAX 160

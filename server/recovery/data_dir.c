@@ -23,6 +23,7 @@
 #include "server/disk/disk_load.h"
 #include "server/disk/disk_sqlite.h"
 #include "server/disk/old_log.h"
+#include "server/raft/member.h"
 
 #include <dirent.h>
 #include <errno.h>

@@ -7,7 +7,7 @@
 
 #include "common/util/file.h"
 #include "server/audit/audit.h"
-#include "server/config/conf.h"
+#include "common/config/conf.h"
 #include "server/disk/disk.h"
 
 #include <limits.h>

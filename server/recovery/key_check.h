@@ -6,7 +6,8 @@
 #pragma once
 
 #include "server/backend/backend.h"
-#include "server/config/conf.h"
+#include "server/store/store.h"
+#include "common/config/conf.h"
 
 /* Counts of records with secret content. */
 struct km_key_counts {

@@ -8,7 +8,7 @@
 #include "common/util/log.h"
 #include "common/util/result.h"
 #include "common/util/terminal.h"
-#include "server/backend/storage_key.h"
+#include "common/seal/storage_key.h"
 
 #include <assert.h>
 #include <signal.h>

@@ -6,8 +6,8 @@
  */
 #pragma once
 
-#include "server/config/conf.h"
-#include "server/config/offline.h"
+#include "common/config/conf.h"
+#include "common/config/offline.h"
 
 /* Runs one of these commands. Returns an exit status of keymoot. */
 int km_recovery_run(const struct km_offline_options *options);

@@ -12,8 +12,9 @@
 #include "common/util/result.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/backend/secret_source.h"
-#include "server/config/service_user.h"
+#include "common/seal/secret_source.h"
+#include "common/config/service_user.h"
+#include "server/raft/member.h"
 #include "server/recovery/signer.h"
 #include "server/store/store_review.h"
 

@@ -5,10 +5,10 @@
  */
 #pragma once
 
-#include "server/backend/master_key_file.h"
+#include "common/seal/master_key_file.h"
 #include "server/recovery/contents.h"
 #include "server/recovery/key_check.h"
-#include "server/recovery/known_servers.h"
+#include "common/config/known_servers.h"
 #include "server/recovery/recovery.h"
 
 struct km_restore_job {

@@ -9,7 +9,7 @@
 #include "common/util/result.h"
 #include "common/util/terminal.h"
 #include "common/util/try.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 #include "server/recovery/backup_object.h"
 #include "server/recovery/data_dir.h"
 #include "server/recovery/restore_job.h"

@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include "server/config/offline.h"
+#include "common/config/offline.h"
 
 /* Runs the command, interacting on stdin and stdout. An error is printed as one line on stderr.
  * Returns the exit code. */

@@ -5,7 +5,7 @@
 #pragma once
 
 #include "common/util/confirm.h"
-#include "server/config/conf.h"
+#include "common/config/conf.h"
 #include "server/service/state/peer_hsm_check.h"
 
 struct km_cluster_keysets {

@@ -10,8 +10,8 @@
 #include "common/util/file.h"
 #include "common/util/try.h"
 #include "server/backend/process/hsm.pb-c.h"
-#include "server/backend/secret_source.h"
-#include "server/config/service_user.h"
+#include "common/seal/secret_source.h"
+#include "common/config/service_user.h"
 
 #include <errno.h>
 #include <signal.h>

@@ -7,7 +7,7 @@
 #pragma once
 
 #include "server/backend/pkcs11/ceremony/ceremony.h"
-#include "server/config/conf.h"
+#include "common/config/conf.h"
 #include "server/tools/ceremony.h"
 
 #include <limits.h>

@@ -11,7 +11,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
-#include "server/backend/master_key_file.h"
+#include "common/seal/master_key_file.h"
 #include "server/recovery/data_dir.h"
 #include "server/server.h"
 

@@ -11,7 +11,7 @@
 #include "common/util/sha256.h"
 #include "common/util/try.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
-#include "server/backend/storage_key.h"
+#include "common/seal/storage_key.h"
 
 #include <signal.h>
 #include <stdio.h>

@@ -7,7 +7,7 @@
 #pragma once
 
 #include "server/backend/hsm.h"
-#include "server/config/conf.h"
+#include "common/config/conf.h"
 
 /* Checks the HSM of `conf` and prints the report. `so_pin` is a PIN source, or NULL. `unit` is the
  * value of --unit, or NULL. Returns true if keymoot works with the given settings; otherwise sets

@@ -8,7 +8,7 @@
 
 #include "common/util/try.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
-#include "server/backend/storage_key.h"
+#include "common/seal/storage_key.h"
 #include "server/tools/systemd_unit.h"
 
 #include <stdlib.h>

@@ -13,8 +13,8 @@
 #include "server/backend/backend.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "server/backend/pkcs11/parent/proxy.h"
-#include "server/backend/secret_source.h"
-#include "server/config/service_user.h"
+#include "common/seal/secret_source.h"
+#include "common/config/service_user.h"
 #include "server/preflight/preflight.h"
 
 #include <fcntl.h>

@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include "server/backend/storage_key.h"
+#include "common/seal/storage_key.h"
 
 /* With "encrypt" or "decrypt", filters a storage key through the HSM of the server.conf `config`.
  * With "hand-over", calls km_storage_key_hand_over for its key files. With "test-tpm", has the TPM

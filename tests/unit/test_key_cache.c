@@ -5,7 +5,7 @@
 #include "tests/unit/unit.h"
 
 #include "server/backend/key_cache.h"
-#include "server/backend/seal.h"
+#include "common/seal/seal.h"
 
 #include <string.h>
 

@@ -5,8 +5,8 @@
 #include "tests/unit/unit.h"
 
 #include "server/backend/backend.h"
-#include "server/backend/master_key_file.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/master_key_file.h"
+#include "common/seal/secret_source.h"
 
 #include <fcntl.h>
 #include <limits.h>

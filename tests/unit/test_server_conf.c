@@ -6,7 +6,7 @@
 #include "tests/unit/unit.h"
 
 #include "server/audit/audit.h"
-#include "server/config/conf.h"
+#include "common/config/conf.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -6,7 +6,7 @@
 
 #include "server/backend/builtin/builtin.h"
 #include "server/backend/builtin/crypto.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 
 /* The master keys' files and their content (key_files.c). */
 struct km_key_files {

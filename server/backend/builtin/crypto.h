@@ -8,8 +8,8 @@
 #include "common/pkcs11/mech.h"
 #include "common/util/secret.h"
 #include "common/wire/wire.pb-c.h"
-#include "server/backend/algorithms.h"
-#include "server/backend/builtin/key_value.h"
+#include "common/crypto/algorithms.h"
+#include "common/plaintext/key_value.h"
 #include "common/object/object.pb-c.h"
 
 /* Returns the input of the key operation: the data, or its hash if the mechanism hashes and the

@@ -9,9 +9,9 @@
 #include "common/util/log.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/backend/master_key_file.h"
+#include "common/seal/master_key_file.h"
 #include "server/backend/process/child_spawn.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 #include "server/util/thread.h"
 
 #include <errno.h>

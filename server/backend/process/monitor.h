@@ -9,10 +9,10 @@
 #pragma once
 
 #include "server/backend/backend.h"
-#include "server/backend/hsm_conf.h"
+#include "common/config/hsm_conf.h"
 #include "server/backend/process/channel.h"
 #include "server/backend/process/hsm.pb-c.h"
-#include "server/backend/storage_key.h"
+#include "common/seal/storage_key.h"
 
 #include <stdatomic.h>
 

@@ -11,8 +11,8 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
-#include "server/backend/master_key_file.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/master_key_file.h"
+#include "common/seal/secret_source.h"
 #include "server/util/thread.h"
 
 #include <stdatomic.h>

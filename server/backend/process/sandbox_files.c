@@ -10,7 +10,7 @@
 
 #include "common/util/try.h"
 #include "server/backend/process/child_spawn.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 
 #include <dirent.h>
 #include <errno.h>

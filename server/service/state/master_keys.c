@@ -8,7 +8,7 @@
 #include "common/util/log_limiter.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 
 #include <pthread.h>
 #include <stdlib.h>

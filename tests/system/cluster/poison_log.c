@@ -6,8 +6,9 @@
  *
  * Usage: poison_log SERVER.CONF
  */
-#include "server/config/conf.h"
+#include "common/config/conf.h"
 #include "server/disk/disk_sqlite.h"
+#include "server/store/store.h"
 
 #include <stdio.h>
 #include <stdlib.h>

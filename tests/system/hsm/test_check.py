@@ -195,7 +195,7 @@ class Settings(CheckTest):
         self.assertNotIn("Use in", self.run_check(status=1))
 
     def test_the_other_presets_suit_their_profiles(self):
-        table = (SOURCE / "server/backend/hsm_presets.def").read_text()
+        table = (SOURCE / "common/config/hsm_presets.def").read_text()
         self.prepare(imitated("generic"))
         before = object_files(self.first)
 

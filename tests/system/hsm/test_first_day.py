@@ -137,7 +137,7 @@ for case in offered_modes():
 
 
 def test_the_table_has_every_preset():
-    table = (SOURCE / "server/backend/hsm_presets.def").read_text()
+    table = (SOURCE / "common/config/hsm_presets.def").read_text()
     presets = {documented_settings(name)["preset"] for name, _ in offered_modes()}
     assert presets == set(re.findall(r'KM_HSM_PRESET\("(\w+)"', table))
 

@@ -174,7 +174,7 @@ class Nss(WholeProductTest):
 
 class Presets(WholeProductTest):
     def test_every_preset_is_tested(self):
-        table = (SOURCE / "server/backend/hsm_presets.def").read_text()
+        table = (SOURCE / "common/config/hsm_presets.def").read_text()
         for preset in re.findall(r'KM_HSM_PRESET\("(\w+)"', table):
             self.assertIn(f"test_{preset}", dir(self))
 

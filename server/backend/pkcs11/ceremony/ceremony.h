@@ -13,7 +13,7 @@
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/identity.h"
 #include "common/util/secret.h"
-#include "server/backend/hsm_conf.h"
+#include "common/config/hsm_conf.h"
 
 #define KM_HSM_GROUPS 8       /* of a fingerprint */
 #define KM_HSM_GROUP_DIGITS 5 /* followed by a hyphen or the NUL */

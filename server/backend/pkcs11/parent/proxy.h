@@ -6,7 +6,7 @@
 #pragma once
 
 #include "common/pkcs11/cryptoki.h"
-#include "server/backend/hsm_conf.h"
+#include "common/config/hsm_conf.h"
 
 /* Starts a child that loads conf->library, and returns static functions that call it. Functions
  * that no command needs are NULL. Mechanism parameters must not contain pointers, and nested

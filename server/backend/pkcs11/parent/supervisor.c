@@ -11,7 +11,7 @@
 #include "common/util/log.h"
 #include "common/util/try.h"
 #include "server/backend/process/monitor.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 #include "server/store/store.h"
 #include "server/util/thread.h"
 

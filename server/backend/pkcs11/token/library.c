@@ -14,7 +14,7 @@
 #include "server/backend/hsm_record.h"
 #include "server/backend/pkcs11/token/refusal.h"
 #include "server/backend/pkcs11/token/repeat.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 
 #include <assert.h>
 #include <stdio.h>

@@ -5,7 +5,7 @@
 #pragma once
 
 #include "common/pkcs11/cryptoki.h"
-#include "server/backend/hsm_conf.h"
+#include "common/config/hsm_conf.h"
 
 /* A call that fails with an ambiguous error (fault.def) is repeated only within this time. The
  * cause may be invalid input, which must not keep a slow device busy. */

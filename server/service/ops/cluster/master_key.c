@@ -6,10 +6,10 @@
 #include "common/util/array.h"
 #include "common/util/hex.h"
 #include "common/wire/message.h"
-#include "server/backend/key_envelope.h"
-#include "server/backend/master_key_file.h"
+#include "common/seal/key_envelope.h"
+#include "common/seal/master_key_file.h"
 #include "server/backend/router.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 #include "server/service/ops/operations.h"
 
 #include <pthread.h>

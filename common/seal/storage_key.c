@@ -5,7 +5,7 @@
  */
 #include "config.h"
 
-#include "server/backend/storage_key.h"
+#include "common/seal/storage_key.h"
 
 #include "common/util/file.h"
 #include "common/util/hex.h"
@@ -13,7 +13,7 @@
 #include "common/util/try.h"
 #include "common/util/wait.h"
 #include "common/wire/message.h"
-#include "server/backend/seal.h"
+#include "common/seal/seal.h"
 
 #include <openssl/rand.h>
 

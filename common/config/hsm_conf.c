@@ -3,7 +3,7 @@
  * Looks up the quirks of an HSM family, and sets individual quirks by name. No state; any
  * thread.
  */
-#include "server/backend/hsm_conf.h"
+#include "common/config/hsm_conf.h"
 
 #include "common/util/array.h"
 #include "common/util/conf.h"
@@ -23,13 +23,13 @@ static const struct preset {
     struct km_hsm_quirks quirks;
 } presets[] = {
 #define KM_HSM_PRESET(name, ...) {name, {__VA_ARGS__}},
-#include "server/backend/hsm_presets.def"
+#include "common/config/hsm_presets.def"
 #undef KM_HSM_PRESET
 };
 
 const char km_hsm_preset_names[] =
 #define KM_HSM_PRESET(name, ...) " " name
-#include "server/backend/hsm_presets.def"
+#include "common/config/hsm_presets.def"
 #undef KM_HSM_PRESET
     ;
 

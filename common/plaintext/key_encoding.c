@@ -6,7 +6,7 @@
  * miss. Decoding uses locked memory, which is wiped afterwards. It checks all sizes, because a
  * former server can make seals until its master key is retired. No state; any thread.
  */
-#include "server/backend/builtin/key_value.h"
+#include "common/plaintext/key_value.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/util/openssl_cleanup.h"

@@ -3,7 +3,7 @@
  * Checks the value of a secret key, and computes the attributes that follow from it. No state; any
  * thread.
  */
-#include "server/backend/builtin/key_value.h"
+#include "common/plaintext/key_value.h"
 
 #include "common/object/metadata.h"
 #include "common/pkcs11/attr.h"

@@ -2,7 +2,7 @@
  *
  * Seals and opens the envelopes that key_envelope.h describes. No state; any thread.
  */
-#include "server/backend/key_envelope.h"
+#include "common/seal/key_envelope.h"
 
 #include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"

@@ -2,10 +2,10 @@
  *
  * The table of the offline commands' options, which keymoot and keymootd both link. No state.
  */
-#include "server/config/offline.h"
+#include "common/config/offline.h"
 
 #include "common/util/array.h"
-#include "server/backend/storage_key.h"
+#include "common/seal/storage_key.h"
 #include "common/util/result.h"
 
 #include <assert.h>

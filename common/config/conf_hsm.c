@@ -4,7 +4,7 @@
  * override it, regardless of their order in the file, so quirks are collected and applied at the
  * end. Runs at startup, on one thread.
  */
-#include "server/config/conf_hsm.h"
+#include "common/config/conf_hsm.h"
 
 #include "common/util/conf.h"
 #include "common/util/try.h"

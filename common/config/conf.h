@@ -6,7 +6,7 @@
 
 #include "common/client/client.h"
 #include "common/wire/member.h"
-#include "server/config/conf_hsm.h"
+#include "common/config/conf_hsm.h"
 
 struct km_server_conf {
     const char *path; /* of the file; borrowed from the caller of km_server_conf_read */

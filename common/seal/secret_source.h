@@ -7,7 +7,7 @@
 
 #include "common/util/error.h"
 #include "common/util/secret.h"
-#include "server/backend/storage_key.h"
+#include "common/seal/storage_key.h"
 
 #include <protobuf-c/protobuf-c.h>
 #include <stdbool.h>

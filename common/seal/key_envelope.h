@@ -9,7 +9,7 @@
  */
 #pragma once
 
-#include "server/backend/seal.h"
+#include "common/seal/seal.h"
 
 #define KM_ENVELOPE_KEY_LEN 32 /* an X25519 public key or shared secret, RFC 7748 6.1 */
 

@@ -4,7 +4,7 @@
  * "file:" and a name. Error messages name the source and what was expected, never its content. No
  * state; any thread.
  */
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 
 #include "common/util/array.h"
 #include "common/util/broker.h"
@@ -17,7 +17,7 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/tls_key.h"
-#include "server/backend/seal.h"
+#include "common/seal/seal.h"
 
 #include <openssl/crypto.h>
 #include <openssl/err.h>

@@ -5,7 +5,7 @@
  * the key with its first signature. Every key is then checked for consistency. No state; any
  * thread.
  */
-#include "server/backend/builtin/key_value.h"
+#include "common/plaintext/key_value.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"

@@ -9,8 +9,8 @@
 #include "common/pkcs11/mech.h"
 #include "common/util/secret.h"
 #include "common/wire/wire.pb-c.h"
-#include "server/backend/algorithms.h"
-#include "server/backend/loaded_key.h"
+#include "common/crypto/algorithms.h"
+#include "common/plaintext/loaded_key.h"
 
 #include <openssl/ec.h>
 #include <openssl/objects.h>

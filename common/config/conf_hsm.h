@@ -4,8 +4,8 @@
  */
 #pragma once
 
-#include "server/backend/hsm_conf.h"
-#include "server/backend/storage_key.h"
+#include "common/config/hsm_conf.h"
+#include "common/seal/storage_key.h"
 
 #define KM_HSM_SETTINGS_MAX 16 /* limit for env.* lines, and for quirks */
 

@@ -6,7 +6,7 @@
 #pragma once
 
 #include "common/client/client.h"
-#include "server/config/conf.h"
+#include "common/config/conf.h"
 
 #define KM_KNOWN_SERVERS_MAX (4 * KM_SERVERS_MAX)
 

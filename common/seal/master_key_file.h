@@ -8,8 +8,8 @@
 #pragma once
 
 #include "common/util/file.h"
-#include "server/backend/seal.h"
-#include "server/backend/storage_key.h"
+#include "common/seal/seal.h"
+#include "common/seal/storage_key.h"
 
 enum { KM_KEY_FILE_CURRENT, KM_KEY_FILE_NEXT, KM_KEY_FILES }; /* master_key, next_master_key */
 

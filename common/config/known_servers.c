@@ -3,7 +3,7 @@
  * Looks for running servers of a cluster. It needs no certificate, because any answer to the
  * greeting is reason enough to stop. Main thread.
  */
-#include "server/recovery/known_servers.h"
+#include "common/config/known_servers.h"
 
 #include "common/util/array.h"
 #include "common/util/file.h"

@@ -6,14 +6,14 @@
  */
 #include "config.h"
 
-#include "server/backend/master_key_file.h"
+#include "common/seal/master_key_file.h"
 
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
 #include "common/wire/tls_key.h"
-#include "server/backend/key_envelope.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/key_envelope.h"
+#include "common/seal/secret_source.h"
 
 #include <openssl/rand.h>
 

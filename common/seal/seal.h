@@ -15,7 +15,7 @@
 #pragma once
 
 #include "common/util/secret.h"
-#include "server/backend/algorithms.h"
+#include "common/crypto/algorithms.h"
 #include "common/object/builtin_seal_format.h"
 
 #define KM_SEAL_OVERHEAD (KM_SEAL_HEADER_LEN + 16)

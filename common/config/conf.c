@@ -3,14 +3,14 @@
  * The keys of server.conf, and the checks that involve more than one of them. The main thread
  * reads the file at startup and on SIGHUP.
  */
-#include "server/config/conf.h"
+#include "common/config/conf.h"
 
 #include "common/util/array.h"
 #include "common/util/conf.h"
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
 #include "common/wire/timers.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/secret_source.h"
 
 #include <limits.h>
 #include <stdio.h>

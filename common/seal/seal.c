@@ -3,7 +3,7 @@
  * Seals and unseals secrets in the format that seal.h describes. The derived key exists on the
  * stack for one call and is wiped. No state; any thread.
  */
-#include "server/backend/seal.h"
+#include "common/seal/seal.h"
 
 #include "common/util/openssl_cleanup.h"
 

@@ -5,7 +5,7 @@
  */
 #include "config.h"
 
-#include "server/config/service_user.h"
+#include "common/config/service_user.h"
 
 #include "common/util/file.h"
 #include "common/util/try.h"

@@ -3,10 +3,10 @@
  * Prints a backup's header and what its restore would need, and finds out whether a master key is
  * the backup's.
  */
-#include "server/recovery/needs.h"
+#include "common/backup/needs.h"
 
-#include "server/backend/seal.h"
-#include "server/backend/secret_source.h"
+#include "common/seal/seal.h"
+#include "common/seal/secret_source.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/hex.h"

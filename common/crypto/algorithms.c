@@ -3,7 +3,7 @@
  * Fetches the OpenSSL algorithms that the back ends use. They are constant after opening and may be
  * used on any thread.
  */
-#include "server/backend/algorithms.h"
+#include "common/crypto/algorithms.h"
 
 #include "common/util/openssl_cleanup.h"
 

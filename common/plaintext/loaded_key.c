@@ -3,7 +3,7 @@
  * Reference-counted keys in memory. Initializing an OpenSSL context costs about as much as a P-256
  * signature, so each key keeps a few contexts for reuse. Any thread; a mutex protects the contexts.
  */
-#include "server/backend/loaded_key.h"
+#include "common/plaintext/loaded_key.h"
 
 #include <openssl/evp.h>
 #include <stdlib.h>
