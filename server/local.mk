@@ -31,26 +31,26 @@ keymootd_SOURCES = \
 	server/preflight/preflight.h \
 	server/server.c \
 	server/server.h \
-	server/tools/ceremony.c \
-	server/tools/ceremony.h \
-	server/tools/ceremony_cluster.c \
-	server/tools/ceremony_cluster.h \
-	server/tools/ceremony_discard.c \
-	server/tools/ceremony_files.c \
-	server/tools/ceremony_files.h \
-	server/tools/dev.c \
-	server/tools/dev.h \
-	server/tools/dev_pki.c \
-	server/tools/dev_token.c \
-	server/tools/hsm_check.c \
-	server/tools/hsm_check.h \
-	server/tools/hsm_check_keys.c \
-	server/tools/hsm_check_report.c \
-	server/tools/hsm_check_unit.c \
-	server/tools/storage_key.c \
-	server/tools/storage_key.h \
-	server/tools/systemd_unit.c \
-	server/tools/systemd_unit.h
+	server/admin/ceremony.c \
+	server/admin/ceremony.h \
+	server/admin/ceremony_cluster.c \
+	server/admin/ceremony_cluster.h \
+	server/admin/ceremony_discard.c \
+	server/admin/ceremony_files.c \
+	server/admin/ceremony_files.h \
+	server/dev/dev.c \
+	server/dev/dev.h \
+	server/dev/dev_pki.c \
+	server/dev/dev_token.c \
+	server/admin/hsm_check.c \
+	server/admin/hsm_check.h \
+	server/admin/hsm_check_keys.c \
+	server/admin/hsm_check_report.c \
+	server/admin/hsm_check_unit.c \
+	server/admin/storage_key.c \
+	server/admin/storage_key.h \
+	server/admin/systemd_unit.c \
+	server/admin/systemd_unit.h
 
 server_protos = server/store/log.proto server/backend/process/hsm.proto
 server_generated = $(server_protos:.proto=.pb-c.c) $(server_protos:.proto=.pb-c.h)

@@ -14,9 +14,9 @@
 #include "common/config/known_servers.h"
 #include "server/recovery/recovery.h"
 #include "server/server.h"
-#include "server/tools/ceremony.h"
-#include "server/tools/dev.h"
-#include "server/tools/storage_key.h"
+#include "server/admin/ceremony.h"
+#include "server/dev/dev.h"
+#include "server/admin/storage_key.h"
 
 #include "common/util/file.h"
 #include "common/util/log.h"

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The help texts of the commands that keymootd implements: cluster init, restore, backup verify and
- * recover (server/recovery), and the HSM ceremonies (server/tools/ceremony.c). Most of their
+ * recover (server/recovery), and the HSM ceremonies (server/admin/ceremony.c). Most of their
  * options are in common/config/offline.c. Main thread.
  */
 #include "cli/core/cli.h"

@@ -22,7 +22,7 @@
 
 #define KM_SERVICE_CONFIG "/etc/keymoot/server.conf"
 #define KM_RUNTIME_DIRECTORY "/run/keymoot" /* of keymootd.service */
-#define KM_STORAGE_OPTION "--storage-key"   /* of keymootd; see server/tools/storage_key.c */
+#define KM_STORAGE_OPTION "--storage-key"   /* of keymootd; see server/admin/storage_key.c */
 #define KM_RESTART_OPTION "--check-restart" /* likewise */
 
 /* With this `mode` in [hsm], the HSM only encrypts the storage key, and no HSM back end starts. The

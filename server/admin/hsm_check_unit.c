@@ -4,12 +4,12 @@
  * short-lived processes first find out whether the library reaches its token under them. Runs
  * before the process has threads.
  */
-#include "server/tools/hsm_check.h"
+#include "server/admin/hsm_check.h"
 
 #include "common/util/try.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "common/seal/storage_key.h"
-#include "server/tools/systemd_unit.h"
+#include "server/admin/systemd_unit.h"
 
 #include <stdlib.h>
 #include <string.h>

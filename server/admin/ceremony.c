@@ -4,7 +4,7 @@
  * instructions. The HSM's side is in server/backend/pkcs11/ceremony/. The cluster's state is
  * requested from the running server, with that server's own certificate. One thread.
  */
-#include "server/tools/ceremony.h"
+#include "server/admin/ceremony.h"
 
 #include "common/client/client.h"
 #include "common/util/file.h"
@@ -19,9 +19,9 @@
 #include "common/wire/tls_key.h"
 #include "common/seal/master_key_file.h"
 #include "common/seal/secret_source.h"
-#include "server/tools/ceremony_cluster.h"
-#include "server/tools/ceremony_files.h"
-#include "server/tools/hsm_check.h"
+#include "server/admin/ceremony_cluster.h"
+#include "server/admin/ceremony_files.h"
+#include "server/admin/hsm_check.h"
 
 #include <assert.h>
 #include <ctype.h>

@@ -6,7 +6,7 @@
  * wait for a library that hangs; this process becomes the server's user and ends on a timeout. Main
  * thread.
  */
-#include "server/tools/storage_key.h"
+#include "server/admin/storage_key.h"
 
 #include "common/util/file.h"
 #include "common/util/try.h"

@@ -8,7 +8,7 @@
 
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "common/config/conf.h"
-#include "server/tools/ceremony.h"
+#include "server/admin/ceremony.h"
 
 #include <limits.h>
 

@@ -5,7 +5,7 @@
  * so OpenSSL checks the HSM's results. Main thread.
  */
 #include "common/pkcs11/error_rv.h"
-#include "server/tools/hsm_check.h"
+#include "server/admin/hsm_check.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/param_set.h"

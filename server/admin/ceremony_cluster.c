@@ -4,7 +4,7 @@
  * after it was lost, and on spare HSMs. They compare the HSM with the log if they can reach a
  * server; otherwise the server compares them before it uses the HSM. One thread.
  */
-#include "server/tools/ceremony_cluster.h"
+#include "server/admin/ceremony_cluster.h"
 
 #include "common/util/result.h"
 #include "common/wire/message.h"

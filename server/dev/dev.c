@@ -5,7 +5,7 @@
  * worker creates the token.
  */
 #include "config.h"
-#include "server/tools/dev.h"
+#include "server/dev/dev.h"
 
 #include "common/util/array.h"
 #include "common/util/file.h"

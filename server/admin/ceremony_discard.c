@@ -5,7 +5,7 @@
  * restore, an HSM may have sets that only newer backups need. The last copy of a key that the log
  * lists is never selected. One thread.
  */
-#include "server/tools/ceremony_cluster.h"
+#include "server/admin/ceremony_cluster.h"
 
 #include "common/util/result.h"
 #include "common/util/try.h"

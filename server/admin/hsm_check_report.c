@@ -5,7 +5,7 @@
  */
 #include "config.h"
 
-#include "server/tools/hsm_check.h"
+#include "server/admin/hsm_check.h"
 
 #include "common/util/file.h"
 #include "common/util/result.h"

@@ -4,7 +4,7 @@
  * in as SO, set the user PIN. Runs on a libuv worker thread. It shares no memory with the server,
  * which frees itself after a fatal error without waiting for this thread.
  */
-#include "server/tools/dev.h"
+#include "server/dev/dev.h"
 
 #include "common/client/client.h"
 #include "common/pkcs11/cryptoki.h"

@@ -4,7 +4,7 @@
  * each mode. If a step fails, the objects are removed and the mode starts again with the next
  * setting that may help, so the settings that it recommends have passed every step. Main thread.
  */
-#include "server/tools/hsm_check.h"
+#include "server/admin/hsm_check.h"
 
 #include "common/util/array.h"
 #include "common/util/result.h"

@@ -6,7 +6,7 @@
  * directories that systemd hides, such as /home and /tmp, stay visible.
  */
 #define _GNU_SOURCE /* pipe2 */
-#include "server/tools/systemd_unit.h"
+#include "server/admin/systemd_unit.h"
 
 #include "common/program/values.h"
 #include "common/util/array.h"

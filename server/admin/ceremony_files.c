@@ -5,7 +5,7 @@
  */
 #include "config.h"
 
-#include "server/tools/ceremony_files.h"
+#include "server/admin/ceremony_files.h"
 
 #include "common/util/file.h"
 #include "common/util/try.h"

@@ -3,7 +3,7 @@
  * Creates the certificates of `keymootd --dev`. The CA's key is never written to disk, so no
  * further certificates can be issued. Main thread.
  */
-#include "server/tools/dev.h"
+#include "server/dev/dev.h"
 
 #include "common/crypto/issuer.h"
 #include "common/util/array.h"
