@@ -207,7 +207,7 @@ cli_libkmcli_a_SOURCES = \
 	cli/keys/key_proof.c \
 	cli/keys/key_purpose.c \
 	cli/keys/key_purpose.h \
-	cli/keys/key_restore.c \
+	server/key_restore/main.c \
 	cli/keys/key_rotate.c \
 	cli/keys/key_show.c \
 	cli/keys/key_sorter.c \
