@@ -3,9 +3,10 @@
 bin_PROGRAMS += keymoot
 keymoot_CFLAGS = $(cli_flags)
 keymoot_LDFLAGS = $(cli_link_flags)
-keymoot_LDADD = $(cli_archives) $(server_libs) $(cli_libs) $(SMARTCOLS_LIBS) $(SYSTEMD_LIBS)
+keymoot_LDADD = $(cli_archives) $(tools_libs) $(cli_libs) $(SMARTCOLS_LIBS) $(SYSTEMD_LIBS)
 keymoot_SOURCES = cli/commands.c cli/commands.h cli/complete.c cli/main.c
-EXTRA_keymoot_DEPENDENCIES = keymoot-agent$(EXEEXT) keymoot-console$(EXEEXT)
+EXTRA_keymoot_DEPENDENCIES = keymoot-agent$(EXEEXT) keymoot-console$(EXEEXT) \
+	keymoot-key-restore$(EXEEXT)
 EXTRA_DIST += conf/client.conf
 
 # The commands are an archive, from which keymoot, the agent and the console take what they call.
@@ -207,7 +208,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/keys/key_proof.c \
 	cli/keys/key_purpose.c \
 	cli/keys/key_purpose.h \
-	server/key_restore/main.c \
+	cli/keys/key_restore_options.c \
+	cli/keys/key_restore_options.h \
 	cli/keys/key_rotate.c \
 	cli/keys/key_show.c \
 	cli/keys/key_sorter.c \

@@ -36,13 +36,14 @@ static enum cli_exit print_help(int n, char **words)
     return cli_run_command(command, 3, help);
 }
 
-/* Executes keymoot-GROUP with the arguments after `words[0]`. Returns only on failure. */
+/* Executes keymoot-GROUP[-NAME] with the arguments after `words[0]`. Returns only on failure. */
 static enum cli_exit execute_program(const struct cli_command *command, char **words)
 {
     char name[32];
     char path[PATH_MAX];
 
-    snprintf(name, sizeof(name), "keymoot-%s", command->group);
+    snprintf(name, sizeof(name), "keymoot-%s%s%s", command->group,
+             command->name[0] != '\0' ? "-" : "", command->name);
     words[0] = name;
     execvpe(km_program_find(name, path), words, pin_get_environment());
     return KM_LOG_FAILURE(CLI_FAILED, "cannot execute %s: %s; install it beside this program", name,

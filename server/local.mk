@@ -19,6 +19,14 @@ keymoot_fetch_CFLAGS = $(AM_CFLAGS) $(CURL_CFLAGS)
 keymoot_fetch_LDFLAGS = $(AM_LDFLAGS) -Wl,--as-needed
 keymoot_fetch_LDADD = $(server_libs) $(CURL_LIBS) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS)
 
+# `keymoot key restore`, which is built and installed with keymoot.
+bin_PROGRAMS += keymoot-key-restore
+keymoot_key_restore_SOURCES = server/key_restore/main.c
+keymoot_key_restore_CFLAGS = $(cli_flags)
+keymoot_key_restore_LDFLAGS = $(cli_link_flags)
+keymoot_key_restore_LDADD = $(cli_archives) $(server_libs) $(cli_libs) $(SMARTCOLS_LIBS) \
+	$(SYSTEMD_LIBS)
+
 keymootd_SOURCES = \
 	server/main.c \
 	server/metrics.c \

@@ -12,7 +12,6 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 
-#include <assert.h>
 #include <locale.h>
 #include <openssl/crypto.h>
 #include <string.h>
@@ -107,9 +106,8 @@ void cli_program_main(const char *group, enum cli_exit (*run)(void), int argc, c
     };
     struct cli_command *command = commands;
 
-    while (strcmp(command->group, group) != 0)
+    while (strcmp(command->group, group) != 0 || !(command->flags & PROGRAM))
         command++;
-    assert(command->flags & PROGRAM);
     command->run = run;
 
     cli_exit_on_failure(cli_start());

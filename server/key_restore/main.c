@@ -2,10 +2,14 @@
  *
  * keymoot key restore: decrypts a backup with the custodians' shares, and sends the selected
  * objects to the cluster in sealed form. The cluster verifies them, so an unknown signer is only
- * reported. Main thread.
+ * reported. It is a program of its own, keymoot-key-restore, because it loads the backup into the
+ * servers' store. It is installed with keymoot, so that an officer needs no server. Main thread.
  */
 #include "cli/client/key.h"
 #include "cli/core/daemon.h"
+#include "cli/keys/key_restore_options.h"
+#include "cli/pki/admin_key.h"
+#include "cli/start/start.h"
 
 #include "common/backup/shares.h"
 #include "common/crypto/cert.h"
@@ -46,18 +50,7 @@ struct object {
 };
 
 struct job {
-    /* The options: */
-    struct key_selector selector;
-    const char *secret;
-    const char *from;
-    const char *fingerprint;
-    const char *new_label;
-    const char *reseal;
-    const char *master_key;
-    const char *server_config;
-    unsigned version;
-    bool takes_all;
-
+    struct key_restore_options options;
     uint8_t id[KEY_ID_MAX]; /* from --id */
     size_t id_len;
     const Kmw__TokenInfo *token;
@@ -78,15 +71,17 @@ static enum km_err read_master_keys(struct job *job, const Kmw__BackupHeader *he
     struct km_error error = {0};
     char source[PATH_MAX + 8];
 
-    if (!job->master_key && !header->has_master_key)
+    if (!job->options.master_key && !header->has_master_key)
         return KM_LOG_FAILURE(
             KM_ERR_NOT_FOUND,
-            "%s does not include its master key; name that file with --master-key", job->from);
+            "%s does not include its master key; name that file with --master-key",
+            job->options.from);
 
-    bool is_passphrase = strncmp(job->reseal, "passphrase-file:", strlen("passphrase-file:")) == 0;
+    bool is_passphrase =
+        strncmp(job->options.reseal, "passphrase-file:", strlen("passphrase-file:")) == 0;
 
-    snprintf(source, sizeof(source), "%s%s", is_passphrase ? "" : "file:", job->reseal);
-    cli_prepare_key_file(strchr(source, ':') + 1, job->server_config);
+    snprintf(source, sizeof(source), "%s%s", is_passphrase ? "" : "file:", job->options.reseal);
+    cli_prepare_key_file(strchr(source, ':') + 1, job->options.server_config);
     if (km_master_key_read(source, header->cluster, &key, &error) != KM_OK) {
         km_error_set(&error, "--reseal: %s", error.reason);
         return KM_LOG_REASON(KM_ERR_IO, &error);
@@ -94,9 +89,9 @@ static enum km_err read_master_keys(struct job *job, const Kmw__BackupHeader *he
 
     km_check_allocation(km_builtin_open(&key, &job->new_backend) == KM_OK);
     km_secret_free(&key);
-    if (!job->master_key)
+    if (!job->options.master_key)
         return KM_OK;
-    return km_backup_read_master_key(header, job->master_key, &job->old_key, NULL);
+    return km_backup_read_master_key(header, job->options.master_key, &job->old_key, NULL);
 }
 
 static enum km_err open_old_backend(struct job *job, ProtobufCBinaryData included)
@@ -206,17 +201,18 @@ static bool has_name(const struct job *job, const Kml__Metadata *metadata, const
 
 static bool is_selected(const struct job *job, const Kml__Metadata *metadata, uint32_t number)
 {
-    const char *label = job->secret ? job->secret : job->selector.label;
-    const char *object = job->selector.object;
+    const char *label = job->options.secret ? job->options.secret : job->options.selector.label;
+    const char *object = job->options.selector.object;
 
-    if (job->version > 0 && (number != job->version || metadata->class_ == CKO_CERTIFICATE))
+    if (job->options.version > 0 &&
+        (number != job->options.version || metadata->class_ == CKO_CERTIFICATE))
         return false;
-    if (label && (km_metadata_belongs_to_secret(metadata) != (job->secret != NULL) ||
+    if (label && (km_metadata_belongs_to_secret(metadata) != (job->options.secret != NULL) ||
                   !has_name(job, metadata, label)))
         return false;
     if (object && !has_value(metadata, CKA_UNIQUE_ID, object, strlen(object)))
         return false;
-    return !job->selector.id || has_value(metadata, CKA_ID, job->id, job->id_len);
+    return !job->options.selector.id || has_value(metadata, CKA_ID, job->id, job->id_len);
 }
 
 static bool is_key_selected(const struct job *job, const struct km_object *key)
@@ -283,13 +279,13 @@ static enum km_err select_object(void *arg, const Kml__BackupObject *found,
         return KM_OK;
     }
 
-    if (job->reseal && km_seal_master_check(record.seal.data, record.seal.len)) {
+    if (job->options.reseal && km_seal_master_check(record.seal.data, record.seal.len)) {
         err = reseal(job, &record, &seal);
         record.seal = seal;
     }
 
     source.record = &record;
-    if (job->reseal && !err)
+    if (job->options.reseal && !err)
         err = retag(job, &source);
     add_object(job, &source, metadata, key);
     km_object_unref(key);
@@ -340,7 +336,8 @@ static void sort_objects(struct job *job)
 static void require_one_label(const struct job *job)
 {
     for (size_t i = 1; i < job->n; i++)
-        key_require_one_label(job->secret ? job->secret : job->selector.label,
+        key_require_one_label(job->options.secret ? job->options.secret
+                                                  : job->options.selector.label,
                               job->objects[i - 1].key_label, job->objects[i].key_label);
 }
 
@@ -349,7 +346,7 @@ static enum km_err select_objects(struct job *job, const struct km_backup_payloa
     enum km_err err = KM_OK;
 
     KM_TRY(km_contents_load(payload->snapshot, &job->store));
-    if (job->reseal)
+    if (job->options.reseal)
         err = open_old_backend(job, payload->master_key);
     if (!err)
         err = km_backup_each_object(payload->snapshot, job->store, select_object, job);
@@ -357,7 +354,7 @@ static enum km_err select_objects(struct job *job, const struct km_backup_payloa
 
     if (err)
         return KM_LOG_FAILURE(err, "cannot open the objects in %s: %s; run `keymoot backup verify`",
-                              job->from, km_err_text(err));
+                              job->options.from, km_err_text(err));
 
     if (job->n > 0)
         sort_objects(job);
@@ -369,8 +366,8 @@ static enum km_err check_signer(const struct job *job, const struct km_backup *b
 {
     KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
 
-    if (job->fingerprint)
-        return km_signer_check(backup, job->fingerprint, NULL /* ca */);
+    if (job->options.fingerprint)
+        return km_signer_check(backup, job->options.fingerprint, NULL /* ca */);
     if (cluster_read_conf(cli_options.config, &conf) != CLI_OK)
         return KM_ERR_CONF;
 
@@ -384,9 +381,9 @@ static enum km_err read_backup(struct job *job)
     KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
     struct km_backup_payload payload;
 
-    KM_TRY(km_backup_read(job->from, &backup));
+    KM_TRY(km_backup_read(job->options.from, &backup));
     KM_TRY(check_signer(job, &backup));
-    if (job->reseal)
+    if (job->options.reseal)
         KM_TRY(read_master_keys(job, backup.header));
     KM_TRY(km_shares_ask(backup.header, km_backup_key_len(&backup), &key));
     KM_TRY(km_backup_decrypt(&backup, &key, &payload));
@@ -444,7 +441,7 @@ static enum cli_exit send_request(struct job *job, struct object *objects, size_
             packed[body.n_objects++] = objects[i].packed;
 
     body.objects = packed;
-    body.new_label = (char *)job->new_label;
+    body.new_label = (char *)job->options.new_label;
     request.dry_run = is_dry_run;
     body.is_continuation = continues_key(job, objects);
     request.token = job->token->id;
@@ -479,7 +476,7 @@ static void leave_out_key(struct job *job, const struct object *object)
         }
     }
 
-    if (job->takes_all && label && label->len > 0)
+    if (job->options.takes_all && label && label->len > 0)
         km_log(KM_LOG_WARN, "leaving out '%.*s'", (int)label->len, (const char *)label->data);
 }
 
@@ -559,10 +556,10 @@ static void print_missing(const struct job *job)
     cli_table_print(table);
     km_result_merge(json_pack("{s:O}", "objects", cli_table_get_json(table)));
     puts("\nThey get the attributes that they had in the backup, without later restrictions.");
-    if (job->new_label[0] != '\0')
+    if (job->options.new_label[0] != '\0')
         km_print(stdout,
                  "Their label will be '%s'. A CKA_ID that another key has will be replaced.\n",
-                 job->new_label);
+                 job->options.new_label);
     cli_table_free(table);
 }
 
@@ -654,23 +651,24 @@ static enum cli_exit restore_missing(struct job *job)
     km_result_set("restored=%zu", n_restored);
     if (n_restored > 0)
         printf("Restored %zu of %zu objects. Keep %s until you have a newer backup.\n", n_restored,
-               n, job->from);
+               n, job->options.from);
     return code != CLI_OK ? code : check;
 }
 
 static enum cli_exit run(struct job *job)
 {
     struct km_error error = {0};
-    const struct key_selector *selector = &job->selector;
+    const struct key_selector *selector = &job->options.selector;
     bool names_key = selector->label || selector->id || selector->object;
 
-    if (names_key + (job->secret != NULL) + job->takes_all != 1)
+    if (names_key + (job->options.secret != NULL) + job->options.takes_all != 1)
         return KM_LOG_FAILURE(CLI_USAGE,
                               "give either a label, --id or --object, or --secret, or --all");
-    if ((job->new_label[0] != '\0' && !names_key) || (job->version > 0 && job->takes_all))
+    if ((job->options.new_label[0] != '\0' && !names_key) ||
+        (job->options.version > 0 && job->options.takes_all))
         return KM_LOG_FAILURE(CLI_USAGE,
                               "--new-label needs one key, and --version one key or secret");
-    if (job->master_key && !job->reseal)
+    if (job->options.master_key && !job->options.reseal)
         return KM_LOG_FAILURE(CLI_USAGE, "--master-key is needed only with --reseal");
     if (selector->id && !key_read_id(selector->id, job->id, &job->id_len, &error))
         return cli_fail(CLI_USAGE, &error);
@@ -686,7 +684,7 @@ static enum cli_exit run(struct job *job)
         return KM_LOG_FAILURE(CLI_NOT_FOUND,
                               "%s has no such object in token '%s'; --all --dry-run lists what it "
                               "can restore",
-                              job->from, cli_options.token);
+                              job->options.from, cli_options.token);
 
     require_one_label(job);
 
@@ -696,34 +694,11 @@ static enum cli_exit run(struct job *job)
     return code;
 }
 
-enum cli_exit cli_key_restore(void)
+static enum cli_exit restore(void)
 {
-    struct job job = {.new_label = ""};
-    const struct km_option options[] = {
-        {"from", KM_OPT_TEXT, &job.from, "FILE", .help = "backup file", .is_required = true},
-        {"fingerprint", KM_OPT_TEXT, &job.fingerprint, "HEX",
-         .help = "the backup's fingerprint (default: show its signer and date)"},
-        KEY_NAME_OPTIONS(&job.selector),
-        {"secret", KM_OPT_TEXT, &job.secret, "NAME", .help = "select a secret"},
-        {"all", KM_OPT_FLAG, &job.takes_all, NULL, .help = "select every object of the token"},
-        KEY_VERSION_OPTION(&job.version, "only this version (default: all)"),
-        {"new-label", KM_OPT_TEXT, &job.new_label, "LABEL",
-         .help = "restore the key under this label"},
-        {"reseal", KM_OPT_TEXT, &job.reseal, "FILE",
-         .help = "the current master key; needed if the backup's is retired"},
-        CLI_KEY_CONFIG_OPTION(&job.server_config),
-        {"master-key", KM_OPT_TEXT, &job.master_key, "FILE",
-         .help = "with --reseal: the backup's master key, unless it includes that"},
-        {0},
-    };
+    struct job job = {0};
 
-    cli_parse(options,
-              "The command reads the custodians' shares from standard input, one per line, and "
-              "adds the selected objects that the token lacks. A suspended or revoked key stays "
-              "so. If the token was deleted, first create one with the same label.\n"
-              "It requires an officer, the action resume, and any approval for that. Repeat it if "
-              "it is interrupted.",
-              "card-2019 --from monday.kmb --token pay");
+    key_restore_parse(&job.options);
 
     enum cli_exit code = run(&job);
 
@@ -740,4 +715,10 @@ enum cli_exit cli_key_restore(void)
     free(job.objects);
     km_secret_free(&job.old_key);
     return code;
+}
+
+int main(int argc, char **argv)
+{
+    km_tls_key_set_filter(admin_key_filter);
+    cli_program_main("key", restore, argc, argv);
 }
