@@ -1,17 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
 # keymootd and its children. Most of their code is a library, so that the tests link the same code.
 if SERVER
-sbin_PROGRAMS += keymootd keymoot-keys keymoot-fetch
+sbin_PROGRAMS += keymootd keymoot-keys keymoot-hsm keymoot-fetch
 endif
 keymootd_LDADD = $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) \
 	$(NNG_LIBS) $(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS)
-EXTRA_keymootd_DEPENDENCIES = keymoot-keys$(EXEEXT) keymoot-fetch$(EXEEXT)
+EXTRA_keymootd_DEPENDENCIES = keymoot-keys$(EXEEXT) keymoot-hsm$(EXEEXT) keymoot-fetch$(EXEEXT)
 EXTRA_DIST += conf/server.conf
 
 # The key process, which keymootd finds in its own directory. It loads only the libraries it calls.
 keymoot_keys_SOURCES = server/backend/builtin/key_main.c
 keymoot_keys_LDFLAGS = $(AM_LDFLAGS) -Wl,--as-needed
 keymoot_keys_LDADD = $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS)
+
+# The HSM process, likewise.
+keymoot_hsm_SOURCES = server/backend/pkcs11/child/main.c
+keymoot_hsm_LDFLAGS = $(AM_LDFLAGS) -Wl,--as-needed
+keymoot_hsm_LDADD = $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS)
 
 # The fetch process, likewise. No other program links libcurl.
 keymoot_fetch_SOURCES = server/fetch/main.c

@@ -4,7 +4,6 @@
  * thread, and turns signals into a clean shutdown or a reload. A failure at startup is reported
  * as one line with a remedy.
  */
-#include "server/backend/pkcs11/child/child.h"
 #include "common/seal/secret_source.h"
 #include "common/config/conf.h"
 #include "common/config/service_user.h"
@@ -429,9 +428,6 @@ int main(int argc, char **argv)
         return EXIT_FAILURE;
 
     disable_core_dumps();
-    int child_status = km_hsm_child(argv);
-    if (child_status >= 0)
-        return child_status;
     if (argc == 4 && !strcmp(argv[1], KM_STORAGE_OPTION))
         return km_storage_main(argv[2], argv[3]);
     if (argc == 3 && !strcmp(argv[1], KM_RESTART_OPTION))

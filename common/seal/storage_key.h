@@ -22,6 +22,7 @@
 
 #define KM_SERVICE_CONFIG "/etc/keymoot/server.conf"
 #define KM_RUNTIME_DIRECTORY "/run/keymoot" /* of keymootd.service */
+#define KM_ADMIN_PROGRAM "keymoot-admin"
 #define KM_STORAGE_OPTION "--storage-key"   /* of keymootd; see server/admin/storage_key.c */
 #define KM_RESTART_OPTION "--check-restart" /* likewise */
 

@@ -168,8 +168,8 @@ static void check_sandbox(const struct km_server_conf *conf, struct report *repo
 
 /* --- the checks --- */
 
-/* This is not in the table, which a running server repeats with its old code after an upgrade. */
-static void check_key_program(struct report *report)
+/* This is not in the table, because a start tests these programs when it opens them. */
+static void check_programs(const struct km_server_conf *conf, struct report *report)
 {
     struct km_error error = {0};
     int fd;
@@ -177,6 +177,9 @@ static void check_key_program(struct report *report)
     if (km_key_program_open(&fd, &error) == KM_OK)
         close(fd);
     else
+        add_error(report, "libraries", &error, "install it");
+
+    if (conf->hsm.is_there && km_hsm_program_open(&error) != KM_OK)
         add_error(report, "libraries", &error, "install it");
 }
 
@@ -232,7 +235,7 @@ int km_check_main(const char *path, const char *user, bool is_json)
         return EXIT_FAILURE;
 
     /* The server's user may run another copy of keymootd, and have no access to this one. */
-    check_key_program(&report);
+    check_programs(&conf, &report);
 
     enum km_err err = become_user(path, user, &error);
     if (err == KM_ERR_DENIED)

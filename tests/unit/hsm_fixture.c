@@ -32,6 +32,8 @@ int hsm_begin(char **argv)
 
     if (child >= 0)
         return child;
+
+    km_hsm_program_keep("/proc/self/exe");
     if (library_path() != NULL && system("softhsm2-util --version >/dev/null 2>&1") == 0)
         return -1;
 

@@ -4,8 +4,10 @@
  * files from the monitor, and serves the network process. It is an executable of its own, so that
  * the server's other libraries are not in the same address space as the master key.
  */
+#include "common/util/try.h"
 #include "server/backend/builtin/builtin.h"
 #include "server/backend/builtin/key_child.h"
+#include "server/backend/process/child_spawn.h"
 #include "server/backend/process/monitor.h"
 #include "server/backend/process/sandbox.h"
 
@@ -21,9 +23,7 @@ enum { EXIT_USAGE = 2 };
 static enum km_err open_backend(const Kmh__Conf *conf, struct km_backend **ret,
                                 struct km_error *error)
 {
-    /* The messages between the processes may change with every release. */
-    if (strcmp(conf->release, PACKAGE_VERSION) != 0)
-        return km_fail(error, KM_ERR_UNSUPPORTED, "its release is %s", PACKAGE_VERSION);
+    KM_TRY(km_child_check_release(conf, error));
     if (conf->n_master_keys != KM_KEY_FILES)
         return KM_OK;
 

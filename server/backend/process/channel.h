@@ -4,9 +4,9 @@
  * over a SOCK_SEQPACKET socket pair. One thread uses each end at a time, and requests and replies
  * alternate.
  *
- * A child is started as `keymootd --hsm-child N` or `keymoot-keys --key-child N`, with N channels
- * from descriptor 3 on. The first is the control channel, whose first message is the configuration.
- * `keymoot-fetch --fetch-child 1` gets only a FetchRequest.
+ * A child is started as `keymoot-hsm --hsm-child N` or `keymoot-keys --key-child N`, with N
+ * channels from descriptor 3 on. The first is the control channel, whose first message is the
+ * configuration. `keymoot-fetch --fetch-child 1` gets only a FetchRequest.
  */
 #pragma once
 
@@ -18,6 +18,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#define KM_HSM_PROGRAM "keymoot-hsm"
 #define KM_KEY_PROGRAM "keymoot-keys"
 #define KM_FETCH_PROGRAM "keymoot-fetch"
 #define KM_FETCH_CHILD "--fetch-child"

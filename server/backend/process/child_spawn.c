@@ -12,6 +12,7 @@
 #include "common/wire/message.h"
 #include "server/backend/process/monitor.h"
 
+#include <assert.h>
 #include <config.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -37,6 +38,9 @@ struct program {
     const char *path; /* NULL: execute `fd` */
     int fd;
 };
+
+static struct program hsm_program = {KM_HSM_PROGRAM, KM_HSM_CHILD, .fd = -1};
+static bool is_hsm_program_tested;
 
 /* An operator's environment may hold secrets. The library gets other variables from env.NAME in
  * [hsm]. */
@@ -152,7 +156,9 @@ static int spawn(const struct program *program, Kmh__Conf *conf, unsigned n,
     for (unsigned i = 0; i < n_open; i++)
         close(child_fds[i]);
 
-    first.conf = conf;
+    Kmh__Conf settings = conf ? *conf : (Kmh__Conf)KMH__CONF__INIT; /* borrows from `conf` */
+    settings.release = PACKAGE_VERSION;
+    first.conf = &settings;
     if (rc == 0 && conf && km_ipc_send(&ret_channels[0], &first.base) != KM_OK) {
         km_child_end(ret, ret_channels[0].fd);
         rc = EPIPE;
@@ -166,9 +172,8 @@ static int spawn(const struct program *program, Kmh__Conf *conf, unsigned n,
 int km_child_spawn(Kmh__Conf *conf, unsigned n, struct km_ipc_channel *ret_channels,
                    struct km_child *ret)
 {
-    const struct program hsm = {"keymootd", KM_HSM_CHILD, .path = OWN_PROGRAM};
-
-    return spawn(&hsm, conf, n, ret_channels, ret);
+    assert(hsm_program.fd >= 0);
+    return spawn(&hsm_program, conf, n, ret_channels, ret);
 }
 
 int km_child_spawn_keys(int program_fd, Kmh__Conf *conf, unsigned n,
@@ -176,7 +181,6 @@ int km_child_spawn_keys(int program_fd, Kmh__Conf *conf, unsigned n,
 {
     const struct program keys = {KM_KEY_PROGRAM, KM_KEY_CHILD, .fd = program_fd};
 
-    conf->release = PACKAGE_VERSION;
     return spawn(&keys, conf, n, ret_channels, ret);
 }
 
@@ -200,14 +204,21 @@ const char *km_program_path(const char *name, char ret[PATH_MAX])
     return ret;
 }
 
-/* Starts a key process without a master key, which only replies and exits. */
-static enum km_err test_key_program(int fd, struct km_error *error)
+enum km_err km_child_check_release(const Kmh__Conf *conf, struct km_error *error)
+{
+    if (strcmp(conf->release, PACKAGE_VERSION) != 0)
+        return km_fail(error, KM_ERR_UNSUPPORTED, "its release is %s", PACKAGE_VERSION);
+    return KM_OK;
+}
+
+/* Starts a child with an empty configuration, so that it only replies and exits. */
+static enum km_err test_program(const struct program *program, struct km_error *error)
 {
     Kmh__Conf conf = KMH__CONF__INIT;
     struct km_ipc_channel channel;
     struct km_child child;
 
-    int rc = km_child_spawn_keys(fd, &conf, 1, &channel, &child);
+    int rc = spawn(program, &conf, 1, &channel, &child);
     if (rc == EAGAIN) /* the caller's next step reports the limit of processes, with its remedy */
         return KM_OK;
     if (rc != 0)
@@ -220,28 +231,55 @@ static enum km_err test_key_program(int fd, struct km_error *error)
     if (err)
         return km_fail(error, KM_ERR_IO, "it does not answer");
 
-    return reply->err ? km_fail(error, KM_ERR_IO, "%s", reply->reason) : KM_OK;
+    return reply->reason[0] != '\0' ? km_fail(error, KM_ERR_IO, "%s", reply->reason) : KM_OK;
 }
 
-enum km_err km_key_program_open(int *ret_fd, struct km_error *error)
+/* Opens `program` unless it is open, and tests it. A failure closes it. */
+static enum km_err open_and_test(struct program *program, struct km_error *error)
 {
     struct km_error cause = {0};
     char path[PATH_MAX];
 
-    int fd = open(km_program_path(KM_KEY_PROGRAM, path), O_PATH | O_CLOEXEC);
-    if (fd < 0) {
-        km_error_set(&cause, "%s", strerror(errno));
-    } else if (test_key_program(fd, &cause) == KM_OK) {
-        *ret_fd = fd;
-        return KM_OK;
-    } else {
-        close(fd);
-    }
+    km_program_path(program->name, path);
+    if (program->fd < 0)
+        program->fd = open(path, O_PATH | O_CLOEXEC);
 
+    if (program->fd < 0)
+        km_error_set(&cause, "%s", strerror(errno));
+    else if (test_program(program, &cause) == KM_OK)
+        return KM_OK;
+    else
+        close(program->fd);
+
+    program->fd = -1;
     return km_fail(error, KM_ERR_IO,
-                   "cannot run %s: %s; install " KM_KEY_PROGRAM " " PACKAGE_VERSION
+                   "cannot run %s: %s; install %s " PACKAGE_VERSION
                    " in the same directory as keymootd",
-                   path, cause.reason);
+                   path, cause.reason, program->name);
+}
+
+enum km_err km_key_program_open(int *ret_fd, struct km_error *error)
+{
+    struct program keys = {KM_KEY_PROGRAM, KM_KEY_CHILD, .fd = -1};
+
+    KM_TRY(open_and_test(&keys, error));
+    *ret_fd = keys.fd;
+    return KM_OK;
+}
+
+void km_hsm_program_keep(const char *path)
+{
+    assert(hsm_program.fd < 0);
+    hsm_program.fd = open(path, O_PATH | O_CLOEXEC);
+}
+
+enum km_err km_hsm_program_open(struct km_error *error)
+{
+    if (!is_hsm_program_tested)
+        KM_TRY(open_and_test(&hsm_program, error));
+
+    is_hsm_program_tested = true;
+    return KM_OK;
 }
 
 /* Returns the status in the monitor's reply, or -1 with errno. */

@@ -27,10 +27,10 @@ enum km_child_action {
     KM_CHILD_REAP, /* waits for its exit */
 };
 
-/* Executes this program as the HSM process, and sends it `conf` on the first of `n` channels, which
- * the caller closes. The child inherits only those, standard output and error, and a minimal
- * environment. It is killed when the calling thread ends; see km_sandbox_delay_kill. Returns 0 or
- * an errno value. */
+/* Starts the HSM process, after km_hsm_program_open, and sends it `conf` on the first of `n`
+ * channels, which the caller closes. The child inherits only those, its executable, standard output
+ * and error, and a minimal environment. It is killed when the calling thread ends; see
+ * km_sandbox_delay_kill. Returns 0 or an errno value. */
 int km_child_spawn(Kmh__Conf *conf, unsigned n, struct km_ipc_channel *ret_channels,
                    struct km_child *ret);
 
@@ -48,6 +48,18 @@ const char *km_program_path(const char *name, char ret[PATH_MAX]);
  * descriptor, which the caller closes, keeps referring to this code after an upgrade. Errors:
  * KM_ERR_IO. */
 enum km_err km_key_program_open(int *ret_fd, struct km_error *error) KM_CHECKED;
+
+/* As km_key_program_open, for the HSM process. This process keeps the descriptor, and further calls
+ * do nothing. One thread at a time. */
+enum km_err km_hsm_program_open(struct km_error *error) KM_CHECKED;
+
+/* Makes km_hsm_program_open use the executable in `path`, even if this process becomes a user who
+ * cannot reach it. If it cannot be opened, that function looks for keymoot-hsm as usual. */
+void km_hsm_program_keep(const char *path);
+
+/* For a child: checks that the parent that has sent `conf` is of the same release, because the
+ * messages may change with each. Errors: KM_ERR_UNSUPPORTED. */
+enum km_err km_child_check_release(const Kmh__Conf *conf, struct km_error *error) KM_CHECKED;
 
 /* As km_child_spawn, but the monitor starts the HSM process or the key process with its own copy of
  * the configuration. */

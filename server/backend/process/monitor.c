@@ -314,6 +314,8 @@ enum km_err km_monitor_start(const struct km_monitor_conf *settings, struct km_e
     sigset_t signals;
     int pair[2];
 
+    if (settings->hsm)
+        KM_TRY(km_hsm_program_open(error));
     KM_TRY(km_key_program_open(&key_program_fd, error));
 
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair) != 0)

@@ -8,6 +8,7 @@
 #define _GNU_SOURCE /* O_PATH */
 #include "server/backend/process/sandbox.h"
 
+#include "common/util/array.h"
 #include "common/util/try.h"
 #include "server/backend/process/child_spawn.h"
 #include "common/seal/secret_source.h"
@@ -296,12 +297,13 @@ bool km_sandbox_restrict_files(const struct km_hsm_conf *conf)
 {
     /* Operators type backup shares at terminals. */
     static const char *const terminals[] = {"/dev/tty", "/dev/pts", "/dev/console", NULL};
-    char program[PATH_MAX];
-    char key_program[PATH_MAX];
-    char fetch_program[PATH_MAX];
-    const char *const programs[] = {km_program_path(KM_KEY_PROGRAM, key_program),
-                                    km_program_path(KM_FETCH_PROGRAM, fetch_program),
-                                    realpath("/proc/self/exe", program), NULL};
+    static const char *const names[] = {"keymootd", KM_ADMIN_PROGRAM, KM_KEY_PROGRAM,
+                                        KM_HSM_PROGRAM, KM_FETCH_PROGRAM};
+    char paths[KM_COUNT(names)][PATH_MAX];
+    const char *programs[KM_COUNT(names) + 1] = {NULL};
+
+    for (size_t i = 0; i < KM_COUNT(names); i++)
+        programs[i] = km_program_path(names[i], paths[i]);
 
     KM_CLEANUP(km_freep) struct rules *rules = calloc(1, sizeof(*rules));
     if (!rules)

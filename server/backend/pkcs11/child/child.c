@@ -10,7 +10,7 @@
 #include "common/util/log.h"
 #include "server/backend/pkcs11/child/p11.h"
 #include "server/backend/pkcs11/token/repeat.h"
-#include "server/backend/process/channel.h"
+#include "server/backend/process/child_spawn.h"
 #include "server/backend/process/messages.h"
 #include "server/backend/process/sandbox.h"
 
@@ -21,9 +21,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #define CHANNELS_MAX 512
-#define EXIT_USAGE 2
 
 /* The channels that have no thread yet. They belong to the newest worker. */
 struct unused_channels {
@@ -265,17 +265,30 @@ static bool serve_library(struct km_ipc_channel *control, const struct km_hsm_co
     return is_ok;
 }
 
+static bool serve_parent(struct km_ipc_channel *control, Kmh__Conf *settings, unsigned n_channels)
+{
+    struct km_error error = {0};
+    struct km_hsm_conf conf;
+
+    /* Without a library, the parent only tests this program. */
+    enum km_err err = km_child_check_release(settings, &error);
+    if (err || settings->library[0] == '\0')
+        return reply_opened(control, err, &error) && !err;
+
+    return read_conf(settings, &conf) &&
+           serve_library(control, &conf, settings->is_proxy, n_channels);
+}
+
 static int run(unsigned n_channels)
 {
     struct km_ipc_channel control;
-    struct km_hsm_conf conf;
 
+    close(KM_CHILD_FD + (int)n_channels); /* this executable */
     km_ipc_init(&control, KM_CHILD_FD);
 
     KM_CLEANUP(km_message_freep)
     Kmh__Request *first = km_ipc_next(&control, &kmh__request__descriptor);
-    bool is_ok = first && first->conf && read_conf(first->conf, &conf) &&
-                 serve_library(&control, &conf, first->conf->is_proxy, n_channels);
+    bool is_ok = first && first->conf && serve_parent(&control, first->conf, n_channels);
 
     /* The socket stays open until the process exits, which is how the parent detects the exit. */
     control.fd = -1;
@@ -292,10 +305,8 @@ int km_hsm_child(char **argv)
         return -1;
 
     n = argv[2] ? strtoul(argv[2], &end, 10) : 0;
-    if (n == 0 || n > CHANNELS_MAX || *end != '\0') {
-        fprintf(stderr, "%s is for internal use by keymootd\n", KM_HSM_CHILD);
-        return EXIT_USAGE;
-    }
+    if (n == 0 || n > CHANNELS_MAX || *end != '\0')
+        return -1;
 
     signal(SIGPIPE, SIG_IGN);
     return run((unsigned)n);

@@ -380,6 +380,7 @@ enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret
     int rc = ENOMEM;
 
     assert(child.pid == 0);
+    KM_TRY(km_hsm_program_open(error));
     if (settings) {
         settings->is_proxy = true;
         rc = km_child_spawn(settings, 1, &channel, &child);

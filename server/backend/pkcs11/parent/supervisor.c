@@ -92,10 +92,12 @@ static enum km_err start_child(struct km_supervisor *supervisor, struct km_ipc_c
 {
     int rc;
 
-    if (km_monitor_is_attached())
+    if (km_monitor_is_attached()) {
         rc = km_child_request(true /* is_hsm */, n, channels, &supervisor->child);
-    else
+    } else {
+        KM_TRY(km_hsm_program_open(error));
         rc = km_child_spawn(supervisor->conf, n, channels, &supervisor->child);
+    }
     if (rc != 0)
         return km_fail(error, KM_ERR_IO, "cannot start the HSM process: %s", strerror(rc));
 
