@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 # keymootd and its children. Most of their code is a library, so that the tests link the same code.
 if SERVER
-sbin_PROGRAMS += keymootd keymoot-keys keymoot-hsm keymoot-fetch
+sbin_PROGRAMS += keymootd keymoot-admin keymoot-keys keymoot-hsm keymoot-fetch
 endif
 keymootd_LDADD = $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) \
 	$(NNG_LIBS) $(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS)
-EXTRA_keymootd_DEPENDENCIES = keymoot-keys$(EXEEXT) keymoot-hsm$(EXEEXT) keymoot-fetch$(EXEEXT)
+EXTRA_keymootd_DEPENDENCIES = keymoot-admin$(EXEEXT) keymoot-keys$(EXEEXT) keymoot-hsm$(EXEEXT) \
+	keymoot-fetch$(EXEEXT)
 EXTRA_DIST += conf/server.conf
 
 # The key process, which keymootd finds in its own directory. It loads only the libraries it calls.
@@ -33,17 +34,20 @@ keymoot_key_restore_LDADD = $(cli_archives) $(server_libs) $(cli_libs) $(SMARTCO
 	$(SYSTEMD_LIBS)
 
 keymootd_SOURCES = \
+	server/dev/dev.c \
+	server/dev/dev.h \
+	server/dev/dev_pki.c \
+	server/dev/dev_token.c \
 	server/main.c \
 	server/metrics.c \
 	server/metrics.h \
-	server/preflight/access.c \
-	server/preflight/check.c \
-	server/preflight/data.c \
-	server/preflight/ports.c \
-	server/preflight/preflight.c \
-	server/preflight/preflight.h \
 	server/server.c \
-	server/server.h \
+	server/server.h
+
+# The offline commands, which keymoot executes, and the helper for storage keys.
+keymoot_admin_LDFLAGS = $(AM_LDFLAGS) -Wl,--as-needed
+keymoot_admin_LDADD = $(keymootd_LDADD)
+keymoot_admin_SOURCES = \
 	server/admin/ceremony.c \
 	server/admin/ceremony.h \
 	server/admin/ceremony_cluster.c \
@@ -51,15 +55,14 @@ keymootd_SOURCES = \
 	server/admin/ceremony_discard.c \
 	server/admin/ceremony_files.c \
 	server/admin/ceremony_files.h \
-	server/dev/dev.c \
-	server/dev/dev.h \
-	server/dev/dev_pki.c \
-	server/dev/dev_token.c \
 	server/admin/hsm_check.c \
 	server/admin/hsm_check.h \
 	server/admin/hsm_check_keys.c \
 	server/admin/hsm_check_report.c \
 	server/admin/hsm_check_unit.c \
+	server/admin/init.c \
+	server/admin/init.h \
+	server/admin/main.c \
 	server/admin/storage_key.c \
 	server/admin/storage_key.h \
 	server/admin/systemd_unit.c \
@@ -272,6 +275,12 @@ server_only_sources = \
 	server/net/peers_private.h \
 	server/net/ready_queue.c \
 	server/net/ready_queue.h \
+	server/preflight/access.c \
+	server/preflight/check.c \
+	server/preflight/data.c \
+	server/preflight/ports.c \
+	server/preflight/preflight.c \
+	server/preflight/preflight.h \
 	server/recovery/data_dir.c \
 	server/recovery/data_dir.h \
 	server/recovery/key_check.c \
@@ -566,6 +575,8 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/util/fair_share.h \
 	server/util/named_counters.c \
 	server/util/named_counters.h \
+	server/util/program.c \
+	server/util/program.h \
 	server/util/rate_counters.c \
 	server/util/rate_counters.h \
 	server/util/thread.c \

@@ -4,19 +4,17 @@
  * thread, and turns signals into a clean shutdown or a reload. A failure at startup is reported
  * as one line with a remedy.
  */
-#include "common/seal/secret_source.h"
-#include "common/config/conf.h"
-#include "common/config/service_user.h"
+#include "server/backend/process/child_spawn.h"
+#include "server/dev/dev.h"
 #include "server/disk/disk_full.h"
 #include "server/preflight/preflight.h"
 #include "server/recovery/data_dir.h"
-#include "common/config/known_servers.h"
-#include "server/recovery/recovery.h"
 #include "server/server.h"
-#include "server/admin/ceremony.h"
-#include "server/dev/dev.h"
-#include "server/admin/storage_key.h"
+#include "server/util/program.h"
 
+#include "common/config/conf.h"
+#include "common/config/known_servers.h"
+#include "common/seal/secret_source.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/options.h"
@@ -25,11 +23,11 @@
 #include "common/wire/tls_key.h"
 
 #include <config.h>
+#include <errno.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/prctl.h>
 #include <sys/resource.h>
 #include <systemd/sd-daemon.h>
 #include <unistd.h>
@@ -76,8 +74,8 @@ static const char usage[] =
     "  --user NAME    with --check as root: check as this user (default: keymoot for\n"
     "                 /etc/keymoot/server.conf, otherwise the owner of data_dir)\n"
     "  --json         with --check or --init: print the results as JSON\n"
-    "  --init         create the data directory and exit; the servers listed under\n"
-    "                 [members] form a new cluster\n"
+    "  --init         the same as `keymoot cluster init`: create the data directory\n"
+    "                 and exit\n"
     "  --join         with --init: prepare to join a running cluster instead\n"
     "  --dev          run a single development server on the loopback interface,\n"
     "                 with temporary certificates and a token; all data is deleted\n"
@@ -87,9 +85,6 @@ static const char usage[] =
     "  --port N       with --dev: listen for clients on this port\n"
     "  --version      print the version\n"
     "  --help         print this help\n"
-    "\n"
-    "keymoot runs this program with --restore, --verify, --recover, --hsm-* or\n"
-    "--storage-key as the first option; see `keymoot --help`.\n"
     "\n"
     "Signals:\n"
     "  TERM, INT      shut down cleanly\n"
@@ -189,15 +184,6 @@ static void watch_termination(struct daemon *daemon, uv_signal_t *handle, int si
     libuv_signal_handler = action.sa_handler;
     action.sa_handler = stop_waiting_for_space;
     sigaction(signal, &action, NULL);
-}
-
-/* The processes of this program hold secrets. Disable core dumps, and access through ptrace or
- * /proc/PID/mem by unprivileged processes. */
-static void disable_core_dumps(void)
-{
-    static const struct rlimit none = {0, 0};
-    if (prctl(PR_SET_DUMPABLE, 0) || setrlimit(RLIMIT_CORE, &none))
-        fprintf(stderr, "keymootd: warning: cannot disable core dumps\n");
 }
 
 static void raise_limits(void)
@@ -304,48 +290,6 @@ static int run(struct daemon *daemon)
     return daemon->exit_code;
 }
 
-static enum km_err create_data_dir(const struct km_server_conf *conf, bool is_join,
-                                   bool *ret_is_repeat, struct km_error *error)
-{
-    char log[PATH_MAX];
-
-    /* An existing log is never replaced, and km_data_dir_init has the better message for it. */
-    snprintf(log, sizeof(log), "%s/raft", conf->data_dir);
-    bool is_new_cluster = !is_join && !km_file_exists(log);
-    if (is_new_cluster)
-        KM_TRY(km_known_servers_check_new(conf->path, conf->cluster, conf->name, conf->members,
-                                          conf->n_members, error));
-
-    KM_TRY(km_service_user_enter(conf, true /* creates_dirs */, error));
-    if (is_new_cluster && km_source_has_hidden_bytes(conf->master_key))
-        return km_fail(error, KM_ERR_CONF, "%s has " KM_HIDDEN_BYTES "; save it without them",
-                       conf->master_key);
-
-    return km_data_dir_init(conf, is_join, ret_is_repeat, error);
-}
-
-static int init(const struct km_server_conf *conf, bool is_join)
-{
-    struct km_error error = {0};
-    bool is_repeat = false;
-
-    enum km_err err = create_data_dir(conf, is_join, &is_repeat, &error);
-    if (err) {
-        fprintf(stderr, "keymootd: %s\n", error.reason);
-        return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;
-    }
-
-    km_result_set("data_dir=%s server=%s id=%u changed=%d", conf->data_dir, conf->name, conf->id,
-                  !is_repeat);
-    printf("%s: %sinitialized for server %u (%s)", conf->data_dir, is_repeat ? "already " : "",
-           conf->id, conf->name);
-    if (is_join)
-        printf("; start it, then run `keymoot cluster add`\n");
-    else
-        printf(", one of the %zu initial members of cluster %s\n", conf->n_members, conf->cluster);
-    return EXIT_SUCCESS;
-}
-
 static enum km_err check_arguments(const struct arguments *args, struct km_error *error)
 {
     if (args->dev && (args->config || args->init || args->join || args->check))
@@ -389,33 +333,20 @@ static enum km_err parse_arguments(int argc, char **argv, struct arguments *ret,
     return check_arguments(ret, error);
 }
 
-static int run_offline(enum km_offline_command command, int argc, char **argv)
+/* Executes `keymoot-admin cluster init`. Returns only on failure. */
+static int hand_over_init(const struct arguments *args, const char *admin)
 {
-    struct km_offline_options options;
-    struct km_option table[KM_OPTIONS_MAX];
-    struct km_error error = {0};
+    const char *words[8] = {KM_ADMIN_PROGRAM, "cluster", "init", "--server-config", args->config};
+    size_t n = 5;
 
-    km_offline_options_init(&options, command, table);
-    if (km_options_parse(table, argc, argv, &error) != KM_OK) {
-        fprintf(stderr, "keymootd: %s; see `keymoot --help`\n", error.reason);
-        return EXIT_USAGE;
-    }
+    if (args->join)
+        words[n++] = "--join";
+    if (args->json)
+        words[n] = "--json";
 
-    if (options.is_json)
-        km_result_open();
-    if (command >= KM_OFFLINE_HSM_CHECK)
-        return km_ceremony_run(&options);
-    return km_recovery_run(&options);
-}
-
-/* Turns a write error on standard output, such as a full disk, into a failure. */
-static int check_output(int code)
-{
-    if (km_result_close(code, code == EXIT_SUCCESS ? NULL : "failed"))
-        return code;
-
-    fputs("keymootd: cannot write to standard output\n", stderr);
-    return code == EXIT_SUCCESS ? EXIT_FAILURE : code;
+    execv(admin, (char **)words);
+    fprintf(stderr, "keymootd: cannot run %s: %s; install it\n", admin, strerror(errno));
+    return EXIT_FAILURE;
 }
 
 int main(int argc, char **argv)
@@ -423,18 +354,11 @@ int main(int argc, char **argv)
     static struct daemon daemon;
     struct arguments args = {0};
     struct km_error error = {0};
+    char admin[PATH_MAX];
+    char hsm[PATH_MAX];
 
-    if (!km_file_reserve_standard_fds())
+    if (!km_program_begin("keymootd"))
         return EXIT_FAILURE;
-
-    disable_core_dumps();
-    if (argc == 4 && !strcmp(argv[1], KM_STORAGE_OPTION))
-        return km_storage_main(argv[2], argv[3]);
-    if (argc == 3 && !strcmp(argv[1], KM_RESTART_OPTION))
-        return km_check_restart_main(argv[2]);
-    for (enum km_offline_command command = 0; argc > 1 && command < KM_OFFLINE_COMMANDS; command++)
-        if (!strcmp(argv[1], km_offline_modes[command]))
-            return check_output(run_offline(command, argc - 1, argv + 1));
 
     if (parse_arguments(argc, argv, &args, &error) != KM_OK) {
         fprintf(stderr, "keymootd: %s; see `keymootd --help`\n", error.reason);
@@ -443,9 +367,17 @@ int main(int argc, char **argv)
 
     if (args.help || args.version) {
         fputs(args.help ? usage : PACKAGE_STRING "\n", stdout);
-        return check_output(EXIT_SUCCESS);
+        return km_program_end(EXIT_SUCCESS);
     }
 
+    km_program_path(KM_ADMIN_PROGRAM, admin);
+    if (args.init)
+        return hand_over_init(&args, admin);
+
+    km_program_path(KM_HSM_PROGRAM, hsm);
+    km_storage_configure(admin, NULL);
+    km_storage_keep_programs(admin, hsm);
+    km_hsm_program_keep(hsm);
     if (args.dev)
         return km_dev_run(&args.dev_options);
 
@@ -453,7 +385,7 @@ int main(int argc, char **argv)
         km_result_open();
     if (args.check) {
         raise_limits();
-        return check_output(km_check_main(args.config, args.user, args.json));
+        return km_program_end(km_check_main(args.config, args.user, args.json));
     }
 
     enum km_err err = km_server_conf_read(args.config, &daemon.conf, &error);
@@ -463,7 +395,7 @@ int main(int argc, char **argv)
         return EXIT_CONF;
     }
 
-    int code = args.init ? check_output(init(&daemon.conf, args.join)) : run(&daemon);
+    int code = run(&daemon);
 
     km_server_conf_fini(&daemon.conf);
     return code;

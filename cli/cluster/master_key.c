@@ -428,7 +428,7 @@ static enum cli_exit rotate(const struct survey *survey, bool generates, unsigne
     enum cli_exit code = CLI_OK;
 
     /* A server cannot test its own TPM, and the timer's result may be 15 minutes old. */
-    km_storage_configure(km_find_daemon(), NULL);
+    km_storage_configure(km_find_admin(), NULL);
     km_storage_test_tpm();
 
     if (generates) {

@@ -1,79 +1,67 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The help texts of the commands that keymootd implements: cluster init, restore, backup verify and
- * recover (server/recovery), and the HSM ceremonies (server/admin/ceremony.c). Most of their
- * options are in common/config/offline.c. Main thread.
+ * The help texts of the commands that keymoot-admin implements: cluster init, restore, backup
+ * verify, recover and the HSM ceremonies. Their options are in common/config/offline.c. Main
+ * thread.
  */
 #include "cli/core/cli.h"
 #include "cli/core/daemon.h"
 
-#include "common/util/array.h"
 #include "common/config/offline.h"
+#include "common/util/array.h"
+#include "common/util/try.h"
 
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
-static enum cli_exit run_in_daemon(enum km_offline_command command, const char *text,
-                                   const char *example)
+static bool asks_for_help(char **argv)
 {
+    for (; *argv && strcmp(*argv, "--") != 0; argv++)
+        if (strcmp(*argv, "--help") == 0 || strcmp(*argv, "-h") == 0)
+            return true;
+    return false;
+}
+
+static enum cli_exit run_in_admin(const char *text, const char *example)
+{
+    const struct cli_command *command = cli_invocation.command;
     const size_t argc = (size_t)cli_invocation.argc;
-    struct km_offline_options unused;
-    struct km_option options[KM_OPTIONS_MAX];
 
-    km_offline_options_init(&unused, command, options);
-    cli_parse(options, text, example);
+    /* Help and completion also work on a machine without the server's programs. Both exit. */
+    if (cli_invocation.complete || asks_for_help(cli_invocation.argv)) {
+        struct km_offline_options unused;
+        struct km_option options[KM_OPTIONS_MAX];
 
-    /* Two words take the place of argv[0], and NULL ends the list. */
-    char **arguments = km_calloc(argc + 2, sizeof(*arguments));
+        km_offline_options_init(&unused, km_offline_find(command->group, command->name), options);
+        cli_parse(options, text, example);
+    }
 
-    arguments[0] = "keymootd";
-    arguments[1] = (char *)km_offline_modes[command];
-    memcpy(arguments + 2, cli_invocation.argv + 1, (argc - 1) * sizeof(*arguments));
-    cli_exec_daemon(arguments);
+    /* argv begins with the command's last word. */
+    KM_CLEANUP(km_freep) char **arguments = km_calloc(argc + 3, sizeof(*arguments));
+    size_t n = 0;
 
-    free(arguments);
+    arguments[n++] = KM_ADMIN_PROGRAM;
+    if (command->name[0] != '\0')
+        arguments[n++] = (char *)command->group;
+    memcpy(arguments + n, cli_invocation.argv, argc * sizeof(*arguments));
+
+    cli_exec_admin(arguments);
     return CLI_FAILED;
 }
 
 enum cli_exit cli_cluster_init(void)
 {
-    const char *config = NULL;
-    bool is_join = false;
-    bool is_json = false;
-    const struct km_option options[] = {
-        {"server-config", KM_OPT_TEXT, &config, "FILE", .alias = "config",
-         .help = "this server's server.conf", .is_required = true},
-        {"join", KM_OPT_FLAG, &is_join, NULL,
-         .help = "prepare to join a running cluster with `keymoot cluster add`"},
-        KM_JSON_OPTION(&is_json), /* keymootd prints the result */
-        {0},
-    };
-
-    cli_parse(options,
-              "The command creates the data directory, which `keymoot cluster create` and `join` "
-              "do themselves. Run it once on each server. The initial servers, all listed under "
-              "[members] in server.conf, form a new cluster. Servers that are added later need "
-              "--join.\n"
-              "The command runs `keymootd --init`. It looks for the program in $KEYMOOTD, next to "
-              "keymoot, and in PATH.",
-              "--server-config /etc/keymoot/server.conf");
-
-    char *arguments[] = {"keymootd", "--init", "--config", (char *)config, NULL, NULL, NULL};
-    char **next = &arguments[4]; /* room for two options and the final NULL */
-
-    if (is_join)
-        *next++ = "--join";
-    if (is_json)
-        *next = "--json";
-    cli_exec_daemon(arguments);
-    return CLI_FAILED;
+    return run_in_admin(
+        "The command creates the data directory, which `keymoot cluster create` and `join` do "
+        "themselves. Run it once on each server. The initial servers, all listed under [members] "
+        "in server.conf, form a new cluster. Servers that are added later need --join.",
+        "--server-config /etc/keymoot/server.conf");
 }
 
 enum cli_exit cli_restore(void)
 {
-    return run_in_daemon(
-        KM_OFFLINE_RESTORE,
+    return run_in_admin(
         "If only a master key's file is lost, or the HSM or TPM that encrypts it, run this on that "
         "server with --master-key-only, which keeps all data.\n"
         "Otherwise stop all servers. Run this on one of them with --alone, start keymootd, run "
@@ -90,8 +78,7 @@ enum cli_exit cli_restore(void)
 
 enum cli_exit cli_backup_verify(void)
 {
-    return run_in_daemon(
-        KM_OFFLINE_VERIFY,
+    return run_in_admin(
         "The command reads the shares from standard input, one per line, and tests every key as "
         "`keymoot restore` does. It contacts no server and writes no file. It fails if a key does "
         "not work or could not be checked.",
@@ -100,8 +87,7 @@ enum cli_exit cli_backup_verify(void)
 
 enum cli_exit cli_recover(void)
 {
-    return run_in_daemon(
-        KM_OFFLINE_RECOVER,
+    return run_in_admin(
         "Use this when a majority of the voters is permanently lost. The command shows what this "
         "server has and what would be lost, asks for confirmation, and makes the server a cluster "
         "of one. That serves no client until you have run `keymoot cluster review`. Repeat it if "
@@ -113,39 +99,37 @@ enum cli_exit cli_recover(void)
 
 static const struct hsm_command {
     const char *name;
-    enum km_offline_command command;
     const char *text;
     const char *example;
 } hsm_commands[] = {
-    {"check", KM_OFFLINE_HSM_CHECK,
+    {"check",
      "Tries each mode on the token, under the limits of keymootd.service, and ends with the "
      "recommended settings. It removes the objects that it has created, and changes no "
      "others. No cluster is needed: the file may consist of only an [hsm] section. The "
      "report has no secrets, so you can attach it to a bug report. This command never "
      "prompts; without --so-pin-file, it skips trusted keys.",
      "--server-config hsm.conf --out hsm-report.txt"},
-    {"init", KM_OFFLINE_HSM_INIT,
+    {"init",
      "A key set is a group of keys inside the HSM that wrap and authenticate the "
      "applications' keys. Run this once per cluster, on the first server whose server.conf "
      "has an [hsm] section.",
      "--server-config /etc/keymoot/server.conf"},
-    {"join", KM_OFFLINE_HSM_JOIN,
+    {"join",
      "Run this twice. Without GRANT, it writes a request file and prints its fingerprint. "
      "Pass the request to `keymoot hsm sponsor` on a server whose HSM has the key sets. "
      "Then run this command again with the resulting grant.",
      "b.grant"},
-    {"sponsor", KM_OFFLINE_HSM_SPONSOR,
+    {"sponsor",
      "The command asks for the fingerprint that `keymoot hsm join` printed on the joining "
      "server, and refuses a request that does not match it.",
      "b.request"},
-    {"discard", KM_OFFLINE_HSM_DISCARD,
+    {"discard",
      "Use this on an HSM on which `hsm init` or `hsm rotate` was run separately, or that "
      "has duplicate labels. Keys that the cluster uses are kept. The cluster must be "
      "running. Afterwards, run `keymoot hsm join`.",
      "--server-config /etc/keymoot/server.conf --dry-run"},
-    {"status", KM_OFFLINE_HSM_STATUS, "The server must be running.",
-     "--server-config /etc/keymoot/server.conf"},
-    {"rotate", KM_OFFLINE_HSM_ROTATE,
+    {"status", "The server must be running.", "--server-config /etc/keymoot/server.conf"},
+    {"rotate",
      "Copy the new key set to the other HSMs with `keymoot hsm join` and `sponsor`. This "
      "server then rewraps all keys while they stay in use; `keymoot hsm status` shows the "
      "progress. Repeating the command resumes an unfinished rotation.",
@@ -161,5 +145,5 @@ enum cli_exit cli_hsm(void)
         assert(row < hsm_commands + KM_COUNT(hsm_commands));
     }
 
-    return run_in_daemon(row->command, row->text, row->example);
+    return run_in_admin(row->text, row->example);
 }

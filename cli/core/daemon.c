@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Executes keymootd, and uses it to decrypt key files. Main thread.
+ * Executes keymoot-admin, and uses it to decrypt key files. Main thread.
  */
 #include "cli/core/daemon.h"
 
@@ -15,12 +15,12 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-void cli_exec_daemon(char **arguments)
+void cli_exec_admin(char **arguments)
 {
-    const char *program = km_find_daemon();
+    const char *program = km_find_admin();
 
     execvp(program, arguments);
-    km_log(KM_LOG_ERROR, "cannot execute %s: %s; " KM_NO_DAEMON_REMEDY, program, strerror(errno));
+    km_log(KM_LOG_ERROR, "cannot execute %s: %s; " KM_NO_SERVER_REMEDY, program, strerror(errno));
 }
 
 /* server.conf names a library to load, so nobody else may have been able to put it there. */
@@ -45,7 +45,7 @@ void cli_prepare_key_file(const char *key_path, const char *config)
 
     if (!config && find_config_above(key_path, found))
         config = found;
-    km_storage_configure(km_find_daemon(), config);
+    km_storage_configure(km_find_admin(), config);
 }
 
 enum km_err cli_unseal_tls_key(const char *path, struct km_secret *content, struct km_error *error)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Commands that need a server's storage or HSM are implemented in keymootd. keymoot executes it,
- * so its messages and exit status become those of the command.
+ * Commands that need a server's storage or HSM are implemented in keymoot-admin. keymoot executes
+ * it, so its messages and exit status become those of the command.
  */
 #pragma once
 
@@ -16,9 +16,8 @@
      .help = "this server's server.conf (default: " KM_SERVICE_CONFIG ")"}
 /* clang-format on */
 
-/* Executes keymootd with the NULL-terminated `arguments`. Returns only on failure, which it logs.
- */
-void cli_exec_daemon(char **arguments);
+/* Executes keymoot-admin with the NULL-terminated `arguments`. Returns only to log a failure. */
+void cli_exec_admin(char **arguments);
 
 /* Lets this process use key files that are encrypted under the HSM of the server.conf
  * `config`. If that is NULL, it is the one above the directory of `key_path`, as `cluster create`

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The restore rehearsal. `keymootd --rehearse` restores the backup in its own memory, so shares and
+ * The restore rehearsal. keymoot-admin restores the backup in its own memory, so shares and
  * keys never reach this process or a file. This file reports its result, and asks the cluster, as a
  * client, which keys the backup lacks. Main thread.
  */
@@ -26,7 +26,7 @@
 #define ID_LEN 16    /* of an object, and of a history */
 #define NAMES_MAX 10 /* of newer keys, and of keys that do not work */
 
-/* The result of keymootd; see km_rehearse_restore. */
+/* The result of keymoot-admin; see km_rehearse_restore. */
 struct rehearsal {
     json_t *json; /* owns the strings */
     const char *cluster;
@@ -52,7 +52,7 @@ struct comparison {
     uint64_t n_newer;
 };
 
-/* --- running keymootd --- */
+/* --- running keymoot-admin --- */
 
 /* Returns as km_program_spawn. */
 static pid_t start_rehearsal(const struct drill_options *options, const char *ca, int result_fd,
@@ -66,8 +66,9 @@ static pid_t start_rehearsal(const struct drill_options *options, const char *ca
         {"--master-key", options->master_key},
         {"--server-config", options->server_config},
     };
-    const char *arguments[2 * KM_COUNT(values) + 6] = {"keymootd", "--rehearse", "--json"};
-    size_t n = 3; /* the other three of the six are "--", the file and NULL */
+    const char *arguments[2 * KM_COUNT(values) + 7] = {"keymoot-admin", "drill", "restore",
+                                                       "--json"};
+    size_t n = 4; /* the other three of the seven are "--", the file and NULL */
 
     snprintf(pid_text, sizeof(pid_text), "%d", (int)getpid());
     for (size_t i = 0; i < KM_COUNT(values); i++) {
@@ -117,7 +118,7 @@ static bool read_result(struct rehearsal *ret, struct drill_result *result)
     /* clang-format on */
 }
 
-/* Returns false if keymootd did not get as far as testing the keys. */
+/* Returns false if keymoot-admin did not get as far as testing the keys. */
 static bool rehearse(const struct drill_options *options, const char *ca, struct rehearsal *ret,
                      struct drill_result *result)
 {
@@ -129,11 +130,11 @@ static bool rehearse(const struct drill_options *options, const char *ca, struct
     if (pipe2(output, O_CLOEXEC) == 0)
         pid = start_rehearsal(options, ca, output[1], &ret->error);
     else
-        km_error_set(&ret->error, "cannot start keymootd: %s", strerror(errno));
+        km_error_set(&ret->error, "cannot start keymoot-admin: %s", strerror(errno));
     close(output[1]);
 
     if (pid > 0) {
-        km_wait_announce("keymootd to restore the backup in memory");
+        km_wait_announce("keymoot-admin to restore the backup in memory");
 
         /* This returns when the child exits, or when a signal interrupts the drill. */
         if (!drill_interrupts)
@@ -320,7 +321,7 @@ void drill_run_restore(const struct drill_options *options, struct drill_result 
         report_loss(options, &rehearsal, ret);
     } else {
         const char *reason =
-            rehearsal.error.reason[0] != '\0' ? rehearsal.error.reason : "keymootd failed";
+            rehearsal.error.reason[0] != '\0' ? rehearsal.error.reason : "keymoot-admin failed";
 
         drill_add_objective(ret, "restore", "The backup restores", false, "", "%s",
                             drill_interrupts ? "interrupted" : reason);

@@ -606,8 +606,13 @@ enum cli_exit setup_store_keys(struct setup *setup)
 enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, size_t n_members)
 {
     struct setup_path pending = setup_path(setup, SETUP_PENDING_CONF);
-    const char *init[] = {
-        "keymootd", "--init", "--config", pending.text, n_members ? "--join" : NULL, NULL};
+    const char *init[] = {KM_ADMIN_PROGRAM,
+                          "cluster",
+                          "init",
+                          "--server-config",
+                          pending.text,
+                          n_members ? "--join" : NULL,
+                          NULL};
     struct km_error error = {0};
 
     if (setup->hsm_pin.data && write_secret(setup, "server/hsm.pin", &setup->hsm_pin, &error))

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The table of the offline commands' options, which keymoot and keymootd both link. No state.
+ * The table of the offline commands' options, which keymoot and keymoot-admin both link. No state.
  */
 #include "common/config/offline.h"
 
@@ -10,20 +10,34 @@
 
 #include <assert.h>
 #include <limits.h>
+#include <string.h>
 
 /* Sets of commands. */
 #define FOR(command) (1u << KM_OFFLINE_##command)
 #define FOR_BACKUPS (FOR(RESTORE) | FOR(VERIFY) | FOR(REHEARSE))
 #define FOR_HSMS (~0u << KM_OFFLINE_HSM_CHECK) /* that command and all later ones */
 
-const char *const km_offline_modes[KM_OFFLINE_COMMANDS] = {
-    [KM_OFFLINE_RESTORE] = "--restore",         [KM_OFFLINE_VERIFY] = "--verify",
-    [KM_OFFLINE_REHEARSE] = "--rehearse",       [KM_OFFLINE_RECOVER] = "--recover",
-    [KM_OFFLINE_HSM_CHECK] = "--hsm-check",     [KM_OFFLINE_HSM_INIT] = "--hsm-init",
-    [KM_OFFLINE_HSM_JOIN] = "--hsm-join",       [KM_OFFLINE_HSM_SPONSOR] = "--hsm-sponsor",
-    [KM_OFFLINE_HSM_DISCARD] = "--hsm-discard", [KM_OFFLINE_HSM_STATUS] = "--hsm-status",
-    [KM_OFFLINE_HSM_ROTATE] = "--hsm-rotate",
+static const struct {
+    const char *group;
+    const char *name;
+} words[KM_OFFLINE_COMMANDS] = {
+    [KM_OFFLINE_INIT] = {"cluster", "init"},       [KM_OFFLINE_RESTORE] = {"restore", ""},
+    [KM_OFFLINE_VERIFY] = {"backup", "verify"},    [KM_OFFLINE_REHEARSE] = {"drill", "restore"},
+    [KM_OFFLINE_RECOVER] = {"recover", ""},        [KM_OFFLINE_HSM_CHECK] = {"hsm", "check"},
+    [KM_OFFLINE_HSM_INIT] = {"hsm", "init"},       [KM_OFFLINE_HSM_JOIN] = {"hsm", "join"},
+    [KM_OFFLINE_HSM_SPONSOR] = {"hsm", "sponsor"}, [KM_OFFLINE_HSM_DISCARD] = {"hsm", "discard"},
+    [KM_OFFLINE_HSM_STATUS] = {"hsm", "status"},   [KM_OFFLINE_HSM_ROTATE] = {"hsm", "rotate"},
 };
+
+enum km_offline_command km_offline_find(const char *group, const char *name)
+{
+    enum km_offline_command command = 0;
+
+    while (command < KM_OFFLINE_COMMANDS &&
+           (strcmp(words[command].group, group) != 0 || strcmp(words[command].name, name) != 0))
+        command++;
+    return command;
+}
 
 void km_offline_options_init(struct km_offline_options *opt, enum km_offline_command command,
                              struct km_option ret_table[KM_OPTIONS_MAX])
@@ -41,9 +55,12 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
          {"fingerprint", KM_OPT_TEXT, &opt->fingerprint, "HEX",
           .help = "trust the backup with this fingerprint, regardless of its signer"}},
 
-        {FOR(RESTORE),
+        {FOR(INIT) | FOR(RESTORE),
          {"server-config", KM_OPT_TEXT, &opt->config, "FILE", .alias = "config",
           .help = "this server's server.conf", .is_required = true}},
+        {FOR(INIT),
+         {"join", KM_OPT_FLAG, &opt->joins, NULL,
+          .help = "prepare to join a running cluster with `keymoot cluster add`"}},
         {FOR(RESTORE),
          {"master-key", KM_OPT_TEXT, &opt->master_key, "FILE",
           .help = "master key file; written from the backup if it does not exist"}},

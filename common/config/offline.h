@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The options of the commands that need a server's storage or HSM, and that keymootd therefore
- * implements. keymoot reads the table for its help and its usage errors, and passes the arguments
- * on unchanged.
+ * The options of the commands that need a server's storage or HSM. keymoot-admin parses them and
+ * implements the commands. keymoot passes the arguments on, and reads the table only for its help
+ * and its completion.
  */
 #pragma once
 
@@ -10,6 +10,7 @@
 #include "common/util/options.h"
 
 enum km_offline_command {
+    KM_OFFLINE_INIT,
     KM_OFFLINE_RESTORE,
     KM_OFFLINE_VERIFY,
     KM_OFFLINE_REHEARSE,
@@ -24,8 +25,8 @@ enum km_offline_command {
     KM_OFFLINE_COMMANDS,
 };
 
-/* For each command, the first argument of keymootd that selects it. */
-extern const char *const km_offline_modes[KM_OFFLINE_COMMANDS];
+/* Returns the command `keymoot GROUP NAME`, or KM_OFFLINE_COMMANDS. `name` may be "". */
+enum km_offline_command km_offline_find(const char *group, const char *name);
 
 /* The options of the same names. Strings are borrowed, and NULL if they have no value. */
 struct km_offline_options {
@@ -34,6 +35,8 @@ struct km_offline_options {
     const char *fingerprint;
     struct km_confirm_options confirm;
     bool is_json;
+
+    bool joins; /* for `cluster init` */
 
     /* For server/recovery. */
     const char *from;

@@ -54,6 +54,19 @@ const char *km_find_daemon(void)
     return named && named[0] != '\0' ? named : km_program_find("keymootd", path);
 }
 
+const char *km_find_admin(void)
+{
+    static char path[PATH_MAX];
+    const char *named = getenv("KEYMOOTD");
+    const char *slash = named ? strrchr(named, '/') : NULL;
+
+    if (!slash)
+        return km_program_find("keymoot-admin", path);
+
+    snprintf(path, sizeof(path), "%.*s/keymoot-admin", (int)(slash - named), named);
+    return path;
+}
+
 static bool redirect(posix_spawn_file_actions_t *files, int stream, int fd)
 {
     if (fd == KM_DEV_NULL)
@@ -79,12 +92,15 @@ pid_t km_program_spawn(const char *const *arguments, struct km_streams streams,
 {
     const char *program = arguments[0];
     const bool is_daemon = strcmp(program, "keymootd") == 0;
+    const bool is_admin = strcmp(program, "keymoot-admin") == 0;
     posix_spawn_file_actions_t files;
     posix_spawnattr_t attributes;
     pid_t pid;
 
     if (is_daemon)
         program = km_find_daemon();
+    else if (is_admin)
+        program = km_find_admin();
     else if (strcmp(program, "keymoot") == 0)
         program = "/proc/self/exe";
 
@@ -103,8 +119,8 @@ pid_t km_program_spawn(const char *const *arguments, struct km_streams streams,
         return pid;
 
     km_error_set(error, "cannot execute %s: %s", program, strerror(failure));
-    if (is_daemon && error)
-        km_error_set(error, "%s; " KM_NO_DAEMON_REMEDY, error->reason);
+    if ((is_daemon || is_admin) && error)
+        km_error_set(error, "%s; " KM_NO_SERVER_REMEDY, error->reason);
     return -1;
 }
 

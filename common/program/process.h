@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Child processes. Any thread, but only the main thread may start keymootd.
+ * Child processes. Any thread, but only the main thread may start a server's programs.
  */
 #pragma once
 
@@ -10,7 +10,7 @@
 #include <sys/types.h>
 
 #define KM_DEV_NULL (-2)
-#define KM_NO_DAEMON_REMEDY "install keymootd, or set KEYMOOTD to its path"
+#define KM_NO_SERVER_REMEDY "install keymoot-server, or set KEYMOOTD to the path of keymootd"
 
 /* Writes the path of the program `name` in this program's directory, or in sbin next to that, and
  * returns `ret`. If there is none, returns `name`, for a search in PATH. */
@@ -23,6 +23,9 @@ const char *km_program_find_file(const char *name, const char *fallback, char re
 /* Returns $KEYMOOTD, or else what km_program_find finds for keymootd; static storage. */
 const char *km_find_daemon(void);
 
+/* Returns keymoot-admin beside $KEYMOOTD, or else what km_program_find finds; static storage. */
+const char *km_find_admin(void);
+
 /* A child's standard streams. Each is a descriptor, KM_DEV_NULL, or 0 to inherit the stream. */
 struct km_streams {
     int in;
@@ -30,8 +33,9 @@ struct km_streams {
     int err;
 };
 
-/* Starts arguments[0], which is "keymoot", "keymootd", a path, or a program in PATH. `arguments`
- * ends with NULL. The child blocks no signal and does not ignore SIGPIPE. Returns its id, or -1. */
+/* Starts arguments[0], which is "keymoot", "keymootd", "keymoot-admin", a path, or a program in
+ * PATH. `arguments` ends with NULL. The child blocks no signal and does not ignore SIGPIPE. Returns
+ * its id, or -1. */
 pid_t km_program_spawn(const char *const *arguments, struct km_streams streams,
                        struct km_error *error);
 

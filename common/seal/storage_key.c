@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Storage keys and the files that they encrypt. The hardware is reached through programs that
- * filter standard input to standard output: keymootd for an HSM, and systemd-creds for a TPM.
+ * filter standard input to standard output: keymoot-admin for an HSM, and systemd-creds for a TPM.
  */
 #include "config.h"
 
@@ -33,6 +33,8 @@
 
 #define LENGTH_LEN 2 /* bytes of the length field; storage_key.h has the layout */
 #define STANDARD_FDS 3
+#define KEPT_FDS 2 /* they follow the standard ones in the helper */
+#define KEPT_ADMIN_PATH "/proc/self/fd/3"
 #define CREDENTIAL_NAME "--name=keymoot-storage-key"
 
 /* systemd 252 needs a PCR. Unlike the default, 7, this one survives updates of the firmware, which
@@ -55,7 +57,8 @@ struct known_key {
     struct km_secret value;
 };
 
-static char daemon_path[PATH_MAX] = "/proc/self/exe";
+static char admin_path[PATH_MAX] = "/proc/self/exe";
+static int kept_fds[KEPT_FDS] = {-1, -1}; /* keymoot-admin and keymoot-hsm */
 static char config_path[PATH_MAX] = KM_SERVICE_CONFIG;
 static km_storage_decrypt_fn *decrypt_key = km_storage_key_decrypt;
 
@@ -121,9 +124,21 @@ enum km_err km_protection_choose(const char *name, const char *config, bool has_
 void km_storage_configure(const char *program, const char *config)
 {
     if (program)
-        snprintf(daemon_path, sizeof(daemon_path), "%s", program);
+        snprintf(admin_path, sizeof(admin_path), "%s", program);
     if (config)
         snprintf(config_path, sizeof(config_path), "%s", config);
+}
+
+void km_storage_keep_programs(const char *admin, const char *hsm)
+{
+    const char *paths[KEPT_FDS] = {admin, hsm};
+
+    /* Choose numbers that none of the helper's descriptors will replace. */
+    for (size_t i = 0; i < KEPT_FDS; i++) {
+        KM_CLEANUP(km_closep) int fd = open(paths[i], O_PATH | O_CLOEXEC);
+
+        kept_fds[i] = fcntl(fd, F_DUPFD_CLOEXEC, STANDARD_FDS + KEPT_FDS);
+    }
 }
 
 /* --- running a filter --- */
@@ -135,6 +150,7 @@ static int spawn(const char *program, char **arguments, const int standard_fds[S
     posix_spawn_file_actions_t actions;
     posix_spawnattr_t attr;
     sigset_t none;
+    int n_kept = 0;
     int rc = 0;
 
     /* The monitor blocks all signals, which its children would inherit. */
@@ -146,8 +162,15 @@ static int spawn(const char *program, char **arguments, const int standard_fds[S
     posix_spawn_file_actions_init(&actions);
     for (int i = 0; i < STANDARD_FDS && rc == 0; i++)
         rc = posix_spawn_file_actions_adddup2(&actions, standard_fds[i], i);
+    for (; program == admin_path && n_kept < KEPT_FDS && kept_fds[n_kept] >= 0 && rc == 0; n_kept++)
+        rc = posix_spawn_file_actions_adddup2(&actions, kept_fds[n_kept], STANDARD_FDS + n_kept);
     if (rc == 0)
-        rc = posix_spawn_file_actions_addclosefrom_np(&actions, STANDARD_FDS);
+        rc = posix_spawn_file_actions_addclosefrom_np(&actions, STANDARD_FDS + n_kept);
+
+    if (n_kept > 0) {
+        program = KEPT_ADMIN_PATH;
+        arguments[0] = KM_KEPT_ADMIN;
+    }
     if (rc == 0)
         rc = posix_spawnp(ret, program, &actions, &attr, arguments, environ);
 
@@ -196,7 +219,8 @@ static enum km_err run_filter(const char *program, char **arguments, const uint8
         km_file_write_all(in[1], input, input_len))
         errno = spawn(program, arguments, (int[]){in[0], out[1], messages}, &pid);
     if (pid == 0)
-        err = km_fail(error, KM_ERR_IO, "cannot run %s: %s", arguments[0], strerror(errno));
+        err = km_fail(error, KM_ERR_IO, "cannot run %s: %s%s", program, strerror(errno),
+                      errno == ENOENT ? "; install it" : "");
 
     close_fd(&in[0]);
     close_fd(&in[1]);
@@ -209,8 +233,8 @@ static enum km_err run_filter(const char *program, char **arguments, const uint8
     if (!err)
         km_secret_shrink(output, (size_t)len);
 
-    /* If keymootd fails, its output is the cause_len of its message. */
-    if (err && error && program == daemon_path && len == sizeof(error->cause_len))
+    /* If keymoot-admin fails, its output is the cause_len of its message. */
+    if (err && error && program == admin_path && len == sizeof(error->cause_len))
         memcpy(&error->cause_len, output->data, sizeof(error->cause_len));
 
     close_fd(&messages);
@@ -222,14 +246,14 @@ static enum km_err ask_hardware(enum km_protection protection, char *verb, const
                                 size_t len, struct km_secret *ret, struct km_error *error)
 {
     KM_WAITING_FOR("the HSM or TPM");
-    char *hsm[] = {"keymootd", KM_STORAGE_OPTION, verb, config_path, NULL};
+    char *hsm[] = {KM_ADMIN_PROGRAM, KM_STORAGE_OPTION, verb, config_path, NULL};
     char *tpm[] = {
         "systemd-creds", "--with-key=tpm2", CREDENTIAL_NAME, CREDENTIAL_PCRS, verb, "-", "-", NULL};
 
     if (km_secret_new(ret, KM_STORAGE_ENCRYPTED_MAX) != KM_OK)
         return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
     if (protection == KM_PROTECTION_HSM)
-        return run_filter(daemon_path, hsm, input, len, ret, error);
+        return run_filter(admin_path, hsm, input, len, ret, error);
     if (geteuid() != 0)
         return km_fail(error, KM_ERR_IO,
                        "only root can use the TPM; run commands as root, and start the server with "
@@ -249,19 +273,20 @@ static enum km_err run_check(char **arguments, struct km_error *error)
     if (km_secret_new(&output, sizeof("ok\n")) != KM_OK)
         return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
 
-    return run_filter(daemon_path, arguments, NULL, 0, &output, error);
+    return run_filter(admin_path, arguments, NULL, 0, &output, error);
 }
 
 enum km_err km_storage_check_restart(struct km_error *error)
 {
-    return run_check((char *[]){"keymootd", KM_RESTART_OPTION, config_path, NULL}, error);
+    return run_check((char *[]){KM_ADMIN_PROGRAM, KM_RESTART_OPTION, config_path, NULL}, error);
 }
 
 void km_storage_test_tpm(void)
 {
     if (geteuid() == 0 && km_file_exists(KM_RUNTIME_DIRECTORY))
-        run_check((char *[]){"keymootd", KM_STORAGE_OPTION, "test-tpm", KM_SERVICE_CONFIG, NULL},
-                  NULL);
+        run_check(
+            (char *[]){KM_ADMIN_PROGRAM, KM_STORAGE_OPTION, "test-tpm", KM_SERVICE_CONFIG, NULL},
+            NULL);
 }
 
 /* --- storage keys --- */

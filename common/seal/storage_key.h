@@ -22,9 +22,11 @@
 
 #define KM_SERVICE_CONFIG "/etc/keymoot/server.conf"
 #define KM_RUNTIME_DIRECTORY "/run/keymoot" /* of keymootd.service */
+
+/* The helper for the hardware, and its options; see server/admin/storage_key.h. */
 #define KM_ADMIN_PROGRAM "keymoot-admin"
-#define KM_STORAGE_OPTION "--storage-key"   /* of keymootd; see server/admin/storage_key.c */
-#define KM_RESTART_OPTION "--check-restart" /* likewise */
+#define KM_STORAGE_OPTION "--storage-key"
+#define KM_RESTART_OPTION "--check-restart"
 
 /* With this `mode` in [hsm], the HSM only encrypts the storage key, and no HSM back end starts. The
  * other modes say how that back end stores keys (km_hsm_quirks). */
@@ -59,9 +61,18 @@ enum km_protection km_protection_best(const char *config, bool has_hsm);
 enum km_err km_protection_choose(const char *name, const char *config, bool has_hsm,
                                  enum km_protection *ret, struct km_error *error) KM_CHECKED;
 
-/* Names keymootd and the server.conf through which this process reaches the HSM; both are copied.
- * The defaults are this program and KM_SERVICE_CONFIG, and NULL changes nothing. Main thread. */
+/* Names keymoot-admin and the server.conf through which this process reaches the HSM; both are
+ * copied. The defaults are this program and KM_SERVICE_CONFIG, and NULL changes nothing. Main
+ * thread. */
 void km_storage_configure(const char *program, const char *config);
+
+/* Opens the executables of keymoot-admin and keymoot-hsm, so that this process keeps starting the
+ * code of its own release after an upgrade, or as a user who cannot reach them. keymoot-admin then
+ * has KM_KEPT_ADMIN as argv[0], and finds keymoot-hsm in KM_KEPT_HSM_PATH. Whatever cannot be
+ * opened is reported when it is needed. Call it once, before this process has threads. */
+void km_storage_keep_programs(const char *admin, const char *hsm);
+#define KM_KEPT_ADMIN "keymoot-helper"
+#define KM_KEPT_HSM_PATH "/proc/self/fd/4"
 
 /* Runs the checks of a start in a new process, which uses the hardware, and blocks until it ends.
  * `error` gets the first problem. Errors: as km_storage_key_decrypt. */

@@ -592,7 +592,6 @@ int km_ceremony_run(const struct km_offline_options *options)
         return failed("%s; --server-config takes a server.conf", error.reason);
 
     w.credentials = (struct km_hsm_credentials){w.conf.certificate, w.conf.key, w.conf.ca};
-    km_terminal_open();
     if (km_log_open("keymoot", "none", KM_LOG_ERROR)) /* errors are printed by failed() */
         return failed("out of memory");
 

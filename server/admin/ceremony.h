@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The `keymoot hsm` commands that run on a server's machine. They are part of keymootd because
- * they need its configuration and the HSM's library. The server may be running at the same time.
+ * The `keymoot hsm` commands that run on a server's machine. They need its configuration and the
+ * HSM's library. The server may be running at the same time.
  */
 #pragma once
 

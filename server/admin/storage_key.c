@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * `keymootd --storage-key` and `--check-restart`: helper processes that use a server's HSM or TPM.
- * The systemd units run "hand-over" and "test-tpm" as root, because only root can use the TPM. The
- * others log in to the HSM for the monitor or a command, which must neither change its user nor
+ * `keymoot-admin --storage-key` and `--check-restart`: helper processes that use a server's HSM or
+ * TPM. The systemd units run "hand-over" and "test-tpm" as root, because only root can use the TPM.
+ * The others log in to the HSM for the monitor or a command, which must neither change its user nor
  * wait for a library that hangs; this process becomes the server's user and ends on a timeout. Main
  * thread.
  */

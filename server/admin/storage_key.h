@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymootd --storage-key VERB CONFIG, which other keymoot processes and the systemd units run.
+ * keymoot-admin --storage-key VERB CONFIG, which other keymoot processes and the systemd units run.
  */
 #pragma once
 

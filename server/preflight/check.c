@@ -168,8 +168,8 @@ static void check_sandbox(const struct km_server_conf *conf, struct report *repo
 
 /* --- the checks --- */
 
-/* This is not in the table, because a start tests these programs when it opens them. */
-static void check_programs(const struct km_server_conf *conf, struct report *report)
+/* These two are not in the table, because a start tests the programs when it opens them. */
+static void check_key_program(struct report *report)
 {
     struct km_error error = {0};
     int fd;
@@ -178,6 +178,11 @@ static void check_programs(const struct km_server_conf *conf, struct report *rep
         close(fd);
     else
         add_error(report, "libraries", &error, "install it");
+}
+
+static void check_hsm_program(const struct km_server_conf *conf, struct report *report)
+{
+    struct km_error error = {0};
 
     if (conf->hsm.is_there && km_hsm_program_open(&error) != KM_OK)
         add_error(report, "libraries", &error, "install it");
@@ -187,6 +192,7 @@ static void run_checks(const struct km_server_conf *conf, struct report *report)
 {
     struct km_preflight preflight = {.conf = conf};
 
+    check_hsm_program(conf, report);
     for (const struct km_preflight_check *check = km_preflight_checks; check->name; check++) {
         struct km_error error = {0};
         enum km_err err = check->run(&preflight, &error);
@@ -235,7 +241,7 @@ int km_check_main(const char *path, const char *user, bool is_json)
         return EXIT_FAILURE;
 
     /* The server's user may run another copy of keymootd, and have no access to this one. */
-    check_programs(&conf, &report);
+    check_key_program(&report);
 
     enum km_err err = become_user(path, user, &error);
     if (err == KM_ERR_DENIED)

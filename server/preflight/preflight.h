@@ -8,6 +8,7 @@
 
 #include "common/util/secret.h"
 #include "common/config/conf.h"
+#include "server/store/store.h"
 
 #include <stdbool.h>
 

@@ -1,13 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What keymootd --restore, --verify, --rehearse and --recover have in common: the log, server.conf
+ * What `restore`, `backup verify`, `drill restore` and `recover` have in common: server.conf
  * and the exit status. Main thread.
  */
 #include "server/recovery/recovery.h"
 
 #include "common/util/log.h"
 #include "common/util/result.h"
-#include "common/util/terminal.h"
 #include "common/seal/storage_key.h"
 
 #include <assert.h>
@@ -42,9 +41,6 @@ int km_recovery_run(const struct km_offline_options *options)
     signal(SIGPIPE, SIG_IGN);
     signal(SIGXFSZ, SIG_IGN);
     setvbuf(stdout, NULL, _IOLBF, 0);
-    km_terminal_open();
-    if (km_log_open("keymoot", "stderr", KM_LOG_WARN) != KM_OK)
-        return EXIT_FAILURE;
 
     if (options->config && km_server_conf_read(options->config, &conf, &error) != KM_OK)
         return KM_LOG_FAILURE(EXIT_CONF, "%s; --server-config takes a server.conf", error.reason);

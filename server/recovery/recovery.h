@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The commands `restore`, `backup verify`, `drill restore` and `recover`, for which keymoot
- * executes keymootd. They run on the main thread without a server, use the standard streams, and
- * log their own errors. See docs/reference/backup.md.
+ * executes keymoot-admin. They run on the main thread without a server, use the standard streams,
+ * and log their own errors. See docs/reference/backup.md.
  */
 #pragma once
 

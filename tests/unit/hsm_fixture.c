@@ -2,6 +2,7 @@
 #include "tests/unit/hsm_fixture.h"
 
 #include "common/util/clock.h"
+#include "server/backend/process/child_spawn.h"
 
 #include "tests/unit/unit.h"
 
