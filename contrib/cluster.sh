@@ -94,7 +94,7 @@ END
 
 # cluster_hsm_request DIR NAME FILE: writes a join request for NAME's HSM; prints its fingerprint.
 cluster_hsm_request() {
-    "$bin/keymoot" hsm join --config "$1/$2/server.conf" --out "$3" |
+    "$bin/keymoot" hsm join --server-config "$1/$2/server.conf" --out "$3" |
         sed -nE 's/^ +([0-9]{5}(-[0-9]{5}){7})$/\1/p'
 }
 
@@ -102,10 +102,10 @@ cluster_hsm_request() {
 cluster_hsm_join() {
     local dir=$1 sponsor=$2 name=$3 fingerprint
     fingerprint=$(cluster_hsm_request "$dir" "$name" "$dir/$name.request") || return 1
-    "$bin/keymoot" hsm sponsor --config "$dir/$sponsor/server.conf" \
+    "$bin/keymoot" hsm sponsor --server-config "$dir/$sponsor/server.conf" \
         --so-pin-file "$dir/$sponsor/hsm/so-pin" --fingerprint "$fingerprint" \
         --out "$dir/$name.grant" "$dir/$name.request" >/dev/null || return 1
-    "$bin/keymoot" hsm join --config "$dir/$name/server.conf" "$dir/$name.grant"
+    "$bin/keymoot" hsm join --server-config "$dir/$name/server.conf" "$dir/$name.grant"
 }
 
 # cluster_hsm_ceremony DIR: creates a key set in the first HSM and copies it to the others.
@@ -114,7 +114,7 @@ cluster_hsm_ceremony() {
     for name in $cluster_hsms; do
         if [ -z "$first" ]; then
             first=$name
-            "$bin/keymoot" hsm init --config "$dir/$name/server.conf" || return 1
+            "$bin/keymoot" hsm init --server-config "$dir/$name/server.conf" || return 1
         else
             cluster_hsm_join "$dir" "$first" "$name" || return 1
         fi
@@ -161,7 +161,7 @@ cluster_make() {
     [ -d "$dir/pki" ] || cluster_pki "$dir/pki" "$n" >/dev/null || return 1
     for ((i = 1; i <= n; i++)); do
         cluster_server_conf "$dir" "$n" "$i" "$port"
-        "$bin/keymoot" cluster init --config "$dir/${cluster_all_names[i - 1]}/server.conf" \
+        "$bin/keymoot" cluster init --server-config "$dir/${cluster_all_names[i - 1]}/server.conf" \
             >/dev/null || return 1
     done
     cluster_client_conf "$dir" "$n" "$port" app "$dir/client.conf"

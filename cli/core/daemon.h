@@ -12,7 +12,7 @@
 /* For a variable that starts as KM_SERVICE_CONFIG, so that a command works as messages print it. */
 /* clang-format off */
 #define CLI_DEFAULT_SERVER_CONFIG_OPTION(target) \
-    {"server-config", KM_OPT_TEXT, target, "FILE", .alias = "config", \
+    {"server-config", KM_OPT_TEXT, target, "FILE", \
      .help = "this server's server.conf (default: " KM_SERVICE_CONFIG ")"}
 /* clang-format on */
 

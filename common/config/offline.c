@@ -56,8 +56,8 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
           .help = "trust the backup with this fingerprint, regardless of its signer"}},
 
         {FOR(INIT) | FOR(RESTORE),
-         {"server-config", KM_OPT_TEXT, &opt->config, "FILE", .alias = "config",
-          .help = "this server's server.conf", .is_required = true}},
+         {"server-config", KM_OPT_TEXT, &opt->config, "FILE", .help = "this server's server.conf",
+          .is_required = true}},
         {FOR(INIT),
          {"join", KM_OPT_FLAG, &opt->joins, NULL,
           .help = "prepare to join a running cluster with `keymoot cluster add`"}},
@@ -81,7 +81,7 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
           .help = "restore even if some keys do not work on this server"}},
 
         {FOR(VERIFY) | FOR(REHEARSE),
-         {"server-config", KM_OPT_TEXT, &opt->config, "FILE", .alias = "config",
+         {"server-config", KM_OPT_TEXT, &opt->config, "FILE",
           .help = "server.conf that names the CA, master key and HSM to use"}},
         {FOR(VERIFY) | FOR(REHEARSE),
          {"master-key", KM_OPT_TEXT, &opt->master_key, "FILE",
@@ -93,7 +93,7 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
          {"parent", KM_OPT_NUMBER, &opt->parent, "PID", .is_required = true, .max = INT_MAX}},
 
         {FOR(RECOVER),
-         {"server-config", KM_OPT_TEXT, &opt->config, "FILE", .alias = "config",
+         {"server-config", KM_OPT_TEXT, &opt->config, "FILE",
           .help = "server.conf of the surviving server, which must be stopped",
           .is_required = true}},
         {FOR(RECOVER),
@@ -105,7 +105,7 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
               "also return to the starter policy, if no officer can change the policy any more"}},
 
         {FOR_HSMS,
-         {"server-config", KM_OPT_TEXT, &opt->config, "FILE", .alias = "config",
+         {"server-config", KM_OPT_TEXT, &opt->config, "FILE",
           .help = "this server's server.conf (default: " KM_SERVICE_CONFIG ")"}},
         {FOR(HSM_CHECK),
          {"out", KM_OPT_PATH, &opt->out, "FILE", .help = "also write the report to this file"}},

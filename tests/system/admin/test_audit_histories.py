@@ -107,7 +107,7 @@ class NewHistory(BootstrapTest):
         return backup.printed_shares(process.stdout)
 
     def run_on(self, server, *command, stdin=""):
-        return succeeded(self.keymoot(*command, "--config", server.config, stdin=stdin))
+        return succeeded(self.keymoot(*command, "--server-config", server.config, stdin=stdin))
 
     def begin_history(self, joiner):
         self.start(self.a)

@@ -375,7 +375,7 @@ class Attacks(BootstrapTest):
         output = succeeded(self.administer("operator", "backup", "create", *options)).stdout
 
         backup.wipe(self.a)
-        restore = ["restore", "cluster.kmb", "--yes", "--config", self.a.config]
+        restore = ["restore", "cluster.kmb", "--yes", "--server-config", self.a.config]
         succeeded(self.keymoot(*restore, stdin=backup.printed_shares(output)))
         self.a.start()
         self.cluster.review()
@@ -483,13 +483,13 @@ class AsRoot(BootstrapTest):
         shares = backup.printed_shares(process.stdout)
         self.a.stop()
 
-        succeeded(self.keymoot("recover", "--yes", "--config", self.a.config))
+        succeeded(self.keymoot("recover", "--yes", "--server-config", self.a.config))
         self.assert_starts(self.a)
 
         for command in (["restore", path, "--yes"], ["cluster", "init"]):
             for name in ("data", "data-mark"):
                 shutil.rmtree(self.a.directory / name)
-            succeeded(self.keymoot(*command, "--config", self.a.config, stdin=shares))
+            succeeded(self.keymoot(*command, "--server-config", self.a.config, stdin=shares))
             self.assert_starts(self.a)
 
     def test_the_remedy_for_an_hsm_that_refuses_the_presets_hash_works(self):
@@ -524,7 +524,7 @@ class AsRoot(BootstrapTest):
 
     def test_the_ceremony_leaves_the_hsms_files_to_the_servers_user(self):
         def hsm(server, *arguments):
-            return succeeded(self.keymoot("hsm", *arguments, "--config", server.config)).stdout
+            return succeeded(self.keymoot("hsm", *arguments, "--server-config", server.config)).stdout
 
         outputs = [self.create(*self.hsm_options(self.a)).stdout]
         outputs.append(self.join(self.b, self.invite(self.b), *self.hsm_options(self.b)))
@@ -541,7 +541,7 @@ class AsRoot(BootstrapTest):
 
         self.assert_owned(self.cluster.directory / "hsm-a", self.cluster.directory / "hsm-b")
         for server in (self.a, self.b):
-            status = ["hsm", "status", "--config", server.config]
+            status = ["hsm", "status", "--server-config", server.config]
             wait_until(lambda: "its HSM is up" in self.keymoot(*status).stdout, "the HSM is up")
 
     def test_an_interrupted_creation_with_an_hsm_never_writes_a_plain_master_key(self):
@@ -586,14 +586,14 @@ class AsRoot(BootstrapTest):
         options = ["--out", "a.kmb", "--quorum", "1", "--shares", "1", "--master-key", key]
         process = self.administer("operator", "backup", "create", *options)
         shares = backup.printed_shares(process.stdout)
-        source = ["a.kmb", "--config", self.a.config, "--ca", self.admin / "ca.crt"]
+        source = ["a.kmb", "--server-config", self.a.config, "--ca", self.admin / "ca.crt"]
         self.a.stop()
 
         # A directory that only root can empty stands for the target of a swapped link.
         protected = self.a.directory / "data/raft.new-recover"
         protected.mkdir(0o755)
         (protected / "ca.key").touch()
-        self.assert_fails(self.keymoot("recover", "--yes", "--config", self.a.config), "denied")
+        self.assert_fails(self.keymoot("recover", "--yes", "--server-config", self.a.config), "denied")
         self.assertTrue((protected / "ca.key").exists())
 
         succeeded(self.keymoot("backup", "verify", *source, "--master-key", key, stdin=shares))

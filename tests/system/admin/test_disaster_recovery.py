@@ -49,7 +49,7 @@ class DisasterRecovery(BootstrapTest):
 
     def try_restore(self, server, *options):
         key = ["--master-key", server.directory / "server/master.key"]
-        arguments = ["cluster.kmb", "--yes", "--config", server.config, *key, *options]
+        arguments = ["cluster.kmb", "--yes", "--server-config", server.config, *key, *options]
         return self.keymoot("restore", *arguments, stdin=self.shares)
 
     def assert_rebuilds_from(self, first):

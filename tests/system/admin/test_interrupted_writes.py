@@ -36,7 +36,8 @@ def sample():
 class NewLog(BackupCase):
     def setUp(self):
         self.start_with_keys()
-        self.config = ["--config", self.server.config]
+        self.config = ["--server-config", self.server.config]
+        self.serve = [BUILD / "keymootd", "--config", self.server.config]
 
     def interrupt_and_repeat(self, run, command, stdin=""):
         """For init and restore: either the log is complete, or the server refuses to start."""
@@ -44,7 +45,7 @@ class NewLog(BackupCase):
         is_committed = (self.data / "raft").exists()
         if not is_committed:
             self.assertNotEqual(first.returncode, 0)
-            self.assert_fails(execute([BUILD / "keymootd", *self.config]), "cannot start")
+            self.assert_fails(execute(self.serve), "cannot start")
         if (self.data / "raft.new-restore").exists():
             init = execute([KEYMOOT, "cluster", "init", *self.config])
             self.assert_fails(init, "restore` was interrupted")
@@ -88,8 +89,8 @@ class NewLog(BackupCase):
                 run(command, "quickstart\n")
 
                 if not (self.data / "raft").exists():
-                    for other in ([BUILD / "keymootd"], [KEYMOOT, "cluster", "init"]):
-                        self.assert_fails(execute(other + self.config), "recover` was interrupted")
+                    for other in self.serve, [KEYMOOT, "cluster", "init", *self.config]:
+                        self.assert_fails(execute(other), "recover` was interrupted")
 
                 self.assert_succeeds(execute(command, "quickstart\n"))
                 old_identity = (self.data / "raft.before-recover/identity").read_text()

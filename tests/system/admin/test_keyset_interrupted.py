@@ -155,7 +155,7 @@ class InterruptedCeremony(ClusterTest):
         roll_back = keyset.snapshot(self.cluster, "token", self.b.directory / "hsm/tokens")
 
         for run in interruptions():
-            run([BUILD / "keymoot", "hsm", *arguments, "--config", self.a.config])
+            run([BUILD / "keymoot", "hsm", *arguments, "--server-config", self.a.config])
             hsm(self.cluster, self.b, *self.join_arguments)  # the old grant or the new one
             roll_back()
         self.finish_join("file writes")
@@ -167,7 +167,7 @@ class InterruptedCeremony(ClusterTest):
         for run in runs:
             self.cluster.stop()
             keyset.empty_token(self.b)
-            run([BUILD / "keymoot", "hsm", "join", "--out", path, "--config", self.b.config])
+            run([BUILD / "keymoot", "hsm", "join", "--out", path, "--server-config", self.b.config])
             hsm(self.cluster, self.a, *keyset.request(self.cluster, self.a, self.b))
             self.finish_join(str(run))
 

@@ -330,7 +330,7 @@ class WithHsm(ProtectionCase):
 
         for run in runs:
             with self.subTest(str(run)):
-                run([KEYMOOT, "master-key", "protect", "--config", self.server.config])
+                run([KEYMOOT, "master-key", "protect", "--server-config", self.server.config])
                 self.assertEqual("warning" in self.findings(), "none" in map(protection_of, plain))
                 self.assert_succeeds(self.protect())
                 self.assertEqual(set(map(protection_of, plain)), {"hsm"})
@@ -709,18 +709,18 @@ class WithTpm(BootstrapTest):
         path.with_suffix(".key.next").unlink()
 
         with software_tpm(directory / "new-tpm"):
-            protect = self.keymoot("master-key", "protect", "--config", self.a.config)
+            protect = self.keymoot("master-key", "protect", "--server-config", self.a.config)
             self.assert_fails(protect, "is encrypted under the TPM")
             self.assert_fails(protect, "Lost hardware")
 
             restore = ["restore", "all.kmb", "--master-key-only", "--yes"]
-            restored = succeeded(self.keymoot(*restore, "--config", self.a.config, stdin=shares))
+            restored = succeeded(self.keymoot(*restore, "--server-config", self.a.config, stdin=shares))
             self.assertIn("encrypted under the TPM", restored.stdout)
 
             path.unlink()
             backup.wipe(self.a)
             restore = ["restore", "--alone", "all.kmb", "--yes", "--master-key", path]
-            restored = self.keymoot(*restore, "--config", self.a.config, stdin=shares)
+            restored = self.keymoot(*restore, "--server-config", self.a.config, stdin=shares)
             self.assertIn("encrypted under the TPM", succeeded(restored).stdout)
             self.start(self.a)
             self.cluster.review()

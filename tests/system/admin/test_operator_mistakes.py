@@ -52,9 +52,9 @@ class OperatorMistakes(ClusterTest):
         check(f"keymoot secret get name {login}")
         check("keymoot identity invite client/new --out - --config officer.conf")
         check("keymoot audit export --cursor cursor --config auditor.conf")
-        check("keymoot hsm status --config a/server.conf")
+        check("keymoot hsm status --server-config a/server.conf")
         cluster.stop()
-        check("keymoot recover --dry-run --config a/server.conf")
+        check("keymoot recover --dry-run --server-config a/server.conf")
         check("keymootd --check --json --config a/server.conf")
 
     @pytest.mark.regression

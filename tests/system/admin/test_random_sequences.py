@@ -112,7 +112,7 @@ class Sequence:
 
     def interrupt(self, server, *arguments, stdin="", calls=40):
         run = Interruption(self.random.choice(FAULTS), self.random.randint(1, calls))
-        run([BUILD / "keymoot", *arguments, "--config", server.config], stdin=stdin)
+        run([BUILD / "keymoot", *arguments, "--server-config", server.config], stdin=stdin)
 
     # Keys.
 

@@ -16,6 +16,7 @@ import pytest
 from fixture import BUILD, USER_PIN, keyset, made, master_key, wait_until
 from fixture.approval import OFFICERS
 from fixture.bootstrap import BootstrapTest, place
+from fixture.cluster import config_option
 from fixture.enrollment import fingerprint, succeeded
 from fixture.environment import SOURCE, TIMEOUT_S
 from fixture.needs import can_create_namespaces
@@ -82,7 +83,7 @@ class RemedyTest(BootstrapTest):
     # --- Running commands ---
 
     def machine_of(self, server):
-        """A launcher that shows the server's directory as /etc/keymoot, the default of --config."""
+        """A launcher that shows the server's directory as /etc/keymoot, where commands look."""
         layer = self.directory / f"etc-{server.name}"
         if not layer.exists():
             layer.mkdir()
@@ -99,7 +100,7 @@ class RemedyTest(BootstrapTest):
 
         if who and not {"--config", "--server-config"} & set(arguments):
             config = self.cluster.config(who) if isinstance(who, str) else who.config
-            arguments = (*arguments, "--config", config)
+            arguments = (*arguments, config_option(arguments), config)
 
         process = self.keymoot(*arguments, stdin=stdin)
         if " is pending" not in process.stderr:

@@ -533,7 +533,7 @@ class Mistakes(ReviewCase):
         enroll(self.cluster, "client/payments-frontend-1")
         succeeded(revoke(self.cluster, "client/web-2", "--reason", "the host was compromised"))
         self.take_backup()
-        config = ["--config", self.cluster.servers[0].config]
+        config = ["--server-config", self.cluster.servers[0].config]
 
         def assert_fits(*arguments):
             terminal = Terminal(*arguments, *config, columns=80)
@@ -625,7 +625,7 @@ class Confirmation(ReviewCase):
             self.assertRegex(process.stdout, self.signed)
         self.assertFalse(key_file.exists() or (self.server.directory / "data/raft").exists())
 
-        terminal = Terminal("restore", self.saved.path, "--config", self.server.config)
+        terminal = Terminal("restore", self.saved.path, "--server-config", self.server.config)
         terminal.answer(b"proceed: ", b"no")
         self.assertEqual(terminal.finish(), 1)
         self.assertRegex(" ".join(terminal.output.decode().split()), self.signed)

@@ -57,13 +57,13 @@ class LostFounder(BootstrapTest):
         self.assertEqual(self.assert_ok(user.encrypt(key)).use.data, ciphertext)
 
     def restore(self, *options):
-        arguments = ["restore", "old", "--yes", "--config", self.a.config, *options]
+        arguments = ["restore", "old", "--yes", "--server-config", self.a.config, *options]
         return self.keymoot(*arguments, stdin=self.shares)
 
     def check_refusals(self):
         command = [BUILD / "keymootd", "--config", self.a.config]
         start = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
-        init = self.keymoot("cluster", "init", "--config", self.a.config)
+        init = self.keymoot("cluster", "init", "--server-config", self.a.config)
         for process in (start, init, self.restore(), self.restore("--alone")):
             self.assert_fails(process, "`keymoot cluster remove`, `invite` and `join`")
 
@@ -72,7 +72,7 @@ class LostFounder(BootstrapTest):
         damaged = self.a.config.with_name("admin") / "operator.conf"
         damaged.parent.mkdir()
         damaged.symlink_to(damaged)
-        init = self.keymoot("cluster", "init", "--config", self.a.config)
+        init = self.keymoot("cluster", "init", "--server-config", self.a.config)
         self.assert_fails(init, "cannot tell whether the old cluster still runs")
         shutil.rmtree(damaged.parent)
         shutil.move(hidden, self.admin)

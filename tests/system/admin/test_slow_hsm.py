@@ -337,7 +337,7 @@ class Faults(SlowHsmTest):
     def test_a_ceremony_waits_for_its_transport_key(self):
         self.start(size=1)
         (server,) = self.servers
-        command = [BUILD / "keymoot", "hsm", "join", "--config", server.config]
+        command = [BUILD / "keymoot", "hsm", "join", "--server-config", server.config]
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         join = subprocess.Popen(command, cwd=self.cluster.directory, **pipes)
         wait_until(lambda: generations(server) or join.poll() is not None, "the HSM generates")

@@ -309,7 +309,7 @@ an_unreachable_cluster_exits_with_3() {
 }
 
 cluster_init_executes_keymootd() {
-    local init=(cluster init --config x.conf)
+    local init=(cluster init --server-config x.conf)
     local rc=0
     printf '#!/bin/sh\necho "$@" >&2\nexit 42\n' >"$scratch/keymootd"
     chmod 755 "$scratch/keymootd"

@@ -23,7 +23,7 @@ from fixture import BUILD, ClusterTest, interface, keyset, wait_until
 from fixture.approval import POLICY, entry, id_in
 from fixture.backup import take_backup
 from fixture.bootstrap import CALLER, place
-from fixture.cluster import SANITIZER_REPORT, Server
+from fixture.cluster import SANITIZER_REPORT, Server, config_option
 from fixture.environment import TIMEOUT_S
 from fixture.issuer import Issuer
 from fixture.json_fields import Fields
@@ -45,7 +45,7 @@ HAS_LONG_LINES = re.compile(
 
 OPERATOR = "--config operator.conf"
 OFFICER = "--config officer.conf"
-SERVER = "--config a/server.conf"
+SERVER = "--server-config a/server.conf"
 CLIENT = "--token web --pin-file web.pin --config app/client.conf"
 HOSTILE_TEXT = 'a "quoted" \\ päss\n'
 
@@ -288,11 +288,12 @@ class Walk:
         self.step(f"hsm retire --dry-run {OPERATOR}", "current=1 key_sets=[]")
         self.step(f"hsm discard --dry-run {SERVER}", "conflicting_keys=0")
         self.step(f"hsm rotate {so_pin} {SERVER}", "key_set=2")
-        output = self.step("hsm join --config b/server.conf", 'request="b.request" fingerprint')
-        self.step("hsm orphans --config b/server.conf", "objects destroyed=0")
+        line = "hsm join --server-config b/server.conf"
+        output = self.step(line, 'request="b.request" fingerprint')
+        self.step("hsm orphans --server-config b/server.conf", "objects destroyed=0")
         fingerprint = re.search(r"\d{5}(-\d{5}){7}", output)[0]
         self.step(f"hsm sponsor b.request {so_pin} {SERVER}", "grant", stdin=fingerprint)
-        self.step("hsm join b.grant --config b/server.conf", "imported_key_sets=1")
+        self.step("hsm join b.grant --server-config b/server.conf", "imported_key_sets=1")
         self.step(f"hsm status {SERVER}", "state key_sets")
         status = keyset.hsm(self.cluster, self.cluster.servers[0], "status", "--json")
         key_set = json.loads(status)["key_sets"][0]["fingerprint"]
@@ -378,7 +379,7 @@ class Walk:
         self.cluster.servers[0].start()
         self.step(f"cluster review --dry-run {SERVER}", "identities since open=false dry_run=true")
         self.step(f"cluster review --yes {SERVER}", "open=true changed=true")
-        self.step("cluster init --join --config b/server.conf", "id=2 changed=true")
+        self.step("cluster init --join --server-config b/server.conf", "id=2 changed=true")
 
 
 @pytest.mark.program("pkcs11-tool")
@@ -403,9 +404,10 @@ class ForScripts(Walk, ClusterTest):
 
     def check(self, command, words, fields, status, stdin):
         # These two make a missing configuration a finding of their report.
-        if "--config" in words and command not in self.walked | {"doctor", "drill restore"}:
+        option = config_option(words)
+        if option in words and command not in self.walked | {"doctor", "drill restore"}:
             wrong = words.copy()
-            wrong[words.index("--config") + 1] = "missing.conf"
+            wrong[words.index(option) + 1] = "missing.conf"
             with self.noting_failure(" ".join(wrong)):
                 assert_one_error_with_a_remedy(wrong)
         if command in PRINT_DATA:

@@ -72,8 +72,9 @@ adding_a_server_can_be_repeated() {
 
     "$keymoot" pki issue server/d --ca-dir "$c/pki" >/dev/null
     cluster_server_conf "$c" 3 4 "$port"
-    "$keymoot" cluster init --join --config "$c/d/server.conf" >/dev/null
-    "$keymoot" cluster init --join --config "$c/d/server.conf" | contains "already initialized"
+    "$keymoot" cluster init --join --server-config "$c/d/server.conf" >/dev/null
+    "$keymoot" cluster init --join --server-config "$c/d/server.conf" |
+        contains "already initialized"
     echo 4 >"$c/size"
     cluster_start "$c" d
 

@@ -374,7 +374,7 @@ files_off() {
     for other in $(cluster_names "$c" | grep -v "$1"); do
         sed -i "s/^[0-9]* = $1 /$new = $1 /" "$c/$other/server.conf"
     done
-    "$bin/keymoot" cluster init --join --config "$c/$1/server.conf" >/dev/null
+    "$bin/keymoot" cluster init --join --server-config "$c/$1/server.conf" >/dev/null
     cluster_start "$c" "$1"
     "$bin/keymoot" cluster add --config "$c/operator.conf" --id "$new" --name "$1" --zone "$1" \
         --address "$(sed -n 's/^address = //p' "$c/$1/server.conf")" \

@@ -13,7 +13,7 @@ export KEYMOOTD=$bin/keymootd
 
 # recover ANSWER...
 recover() {
-    printf '%s\n' "$@" | "$bin/keymoot" recover --config "$c/a/server.conf" >"$output" 2>&1
+    printf '%s\n' "$@" | "$bin/keymoot" recover --server-config "$c/a/server.conf" >"$output" 2>&1
 }
 
 the_server_stops_and_names_the_remedy() {
@@ -55,7 +55,7 @@ skipping_keeps_earlier_and_later_entries() {
     grep 'It is kept' "$output"
     cluster_start "$c" a
     cluster_wait "$c" 60
-    "$bin/keymoot" cluster review --yes --config "$c/a/server.conf" >/dev/null
+    "$bin/keymoot" cluster review --yes --server-config "$c/a/server.conf" >/dev/null
 
     p11_user --sign --mechanism ECDSA-SHA256 --id 01 --input-file "$output" \
         --output-file "$scratch/sig"

@@ -22,7 +22,7 @@ prepare() {
     [ "$(cat "$c/size")" -ge "$1" ] || echo "$1" >"$c/size"
 }
 ops_init() {
-    "$bin/keymoot" cluster init --join --config "$c/$1/server.conf" >/dev/null &&
+    "$bin/keymoot" cluster init --join --server-config "$c/$1/server.conf" >/dev/null &&
         cluster_start "$c" "$1"
 }
 join() {

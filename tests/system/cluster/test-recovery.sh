@@ -31,7 +31,7 @@ share() {
 }
 
 restore() {
-    "$keymoot" restore "$scratch/backup" --yes --config "$c/$1/server.conf" \
+    "$keymoot" restore "$scratch/backup" --yes --server-config "$c/$1/server.conf" \
         --master-key "$c/pki/master.key"
 }
 
@@ -70,7 +70,7 @@ a_cluster_is_restored_from_its_backup() {
         share carol bob | restore "$name" 2>/dev/null | grep 'tokens: 1,'
     done
     start_all_servers
-    "$keymoot" cluster review --yes --config "$c/a/server.conf" >/dev/null
+    "$keymoot" cluster review --yes --server-config "$c/a/server.conf" >/dev/null
     signs
     wait_until audit_has "$c/a/data" '.op == "cluster.restore"'
     p11_user --keypairgen --key-type EC:prime256v1 --label new-key --id 02 >/dev/null 2>&1 ||
@@ -83,19 +83,19 @@ one_survivor_is_recovered() {
     cluster_kill "$c" b KILL
     cluster_kill "$c" c KILL
     rm -rf "$c"/[ab]/data
-    ! echo wrong | "$keymoot" recover --config "$c/c/server.conf" >"$scratch/output" 2>&1 ||
+    ! echo wrong | "$keymoot" recover --server-config "$c/c/server.conf" >"$scratch/output" 2>&1 ||
         fail "recover continued without confirmation"
     grep -q 'Nothing was changed' "$scratch/output"
-    echo quickstart | "$keymoot" recover --config "$c/c/server.conf" | grep 'tokens: 1,'
+    echo quickstart | "$keymoot" recover --server-config "$c/c/server.conf" | grep 'tokens: 1,'
     cluster_start "$c" c
     cluster_wait "$c"
-    "$keymoot" cluster review --yes --config "$c/c/server.conf" >/dev/null
+    "$keymoot" cluster review --yes --server-config "$c/c/server.conf" >/dev/null
     signs
     p11_user --list-objects --type privkey 2>/dev/null | contains new-key ||
         fail "the newer key is lost"
     wait_until audit_has "$c/c/data" '.op == "cluster.recover"'
     sed -i 's/^id = 1$/id = 11/; s/^1 = /11 = /' "$c/a/server.conf"
-    "$keymoot" cluster init --join --config "$c/a/server.conf" >/dev/null
+    "$keymoot" cluster init --join --server-config "$c/a/server.conf" >/dev/null
     cluster_start "$c" a
     "$keymoot" cluster add --config "$c/operator.conf" --id 11 --name a --zone a \
         --address "127.0.0.1:$((port + 1))" --peer "127.0.0.1:$((port + 51))" 2>/dev/null |

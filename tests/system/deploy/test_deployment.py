@@ -60,7 +60,7 @@ systemctl start keymoot-backup && journalctl --sync &&
 PRINT_MASTER_KEYS = """
 cp -a /etc/keymoot/server /run/copy &&
     sed '/key = /s|/etc/keymoot/server|/run/copy|' /etc/keymoot/server.conf >/run/copy.conf &&
-    keymoot master-key protect --protection none --config /run/copy.conf >/dev/null &&
+    keymoot master-key protect --protection none --server-config /run/copy.conf >/dev/null &&
     cat /run/copy/master.key* && rm -r /run/copy
 """
 

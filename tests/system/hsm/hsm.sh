@@ -2,7 +2,7 @@
 # shellcheck shell=bash disable=SC2154 # tests/support/lib.sh and the test set the variables
 # Shared by the HSM tests: creating and using keys with pkcs11-tool, and the state of each HSM.
 
-hsm_status() { "$bin/keymoot" hsm status --config "$c/$1/server.conf"; }
+hsm_status() { "$bin/keymoot" hsm status --server-config "$c/$1/server.conf"; }
 
 # erase_key ID: the application destroys a private key, and an officer ends its waiting period.
 erase_key() {
@@ -93,7 +93,7 @@ imported_keys_enter_the_hsms() {
 adopt_and_sign() {
     local name
 
-    "$bin/keymoot" hsm adopt --config "$c/a/server.conf" --token shared --id "$1"
+    "$bin/keymoot" hsm adopt --server-config "$c/a/server.conf" --token shared --id "$1"
     export_public_key "$1"
     for name in a b c; do sign_at "$name" "$1" "$2"; done
 }

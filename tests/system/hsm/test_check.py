@@ -118,7 +118,7 @@ class Token(CheckTest):
     def interrupt(self, number):
         held = fake_hsm.path(self.first, "held")
         held.unlink(missing_ok=True)
-        command = [BUILD / "keymoot", "hsm", "check", "--config", self.first.config]
+        command = [BUILD / "keymoot", "hsm", "check", "--server-config", self.first.config]
 
         with fake_hsm.setting(self.first, "hold"):
             process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
@@ -275,7 +275,7 @@ class Unit(CheckTest):
                 mknod null c 1 3 && mknod urandom c 1 9 && touch bus/usb/001
                 mkdir -p /etc/systemd/system/keymootd.service.d && cd /etc/systemd/system
                 cp {UNIT} keymootd.service && cat >keymootd.service.d/override.conf
-                {BUILD}/keymoot hsm check --config {self.first.config} 2>&1"""
+                {BUILD}/keymoot hsm check --server-config {self.first.config} 2>&1"""
             text = "\n".join(["[Service]", f"ReadWritePaths={self.first.directory}", *lines])
             options = {"input": text, "capture_output": True, "text": True, "timeout": TIMEOUT_S}
             return subprocess.run(["unshare", "--mount", "sh", "-c", script], **options).stdout

@@ -338,7 +338,7 @@ class Delays(FailureTest):
         self.cluster.run("master-key", "protect", config=self.first.config)
         self.first.stop()
         (self.first.directory / "hsm/pin").touch()  # this may now be a wrong PIN
-        command = [BUILD / "keymoot", "master-key", "protect", "--config", self.first.config]
+        command = [BUILD / "keymoot", "master-key", "protect", "--server-config", self.first.config]
 
         with fake_hsm.setting(self.first, "hold-login"):
             process = subprocess.Popen(command, stdin=subprocess.DEVNULL)

@@ -80,7 +80,7 @@ class Life(MasterKeyModeTest):
         succeeded(self.keymoot(*issue, "--out", path.parent / "server"))
         restore = ["restore", "--alone", "all.kmb", "--yes", "--master-key", path]
         shares = backup.printed_shares(output)
-        succeeded(self.keymoot(*restore, "--config", self.a.config, stdin=shares))
+        succeeded(self.keymoot(*restore, "--server-config", self.a.config, stdin=shares))
         self.assertEqual(master_key.protection_of(path), "hsm")
 
         self.start(self.a)

@@ -148,8 +148,8 @@ def pause_child_and_kill(pid, number):
 class InterruptedLogin(ClusterTest):
     """C_Login empties the token's file and rewrites it. A kill in between would lose every key."""
 
-    SERVER = [BUILD / "keymootd"]
-    COMMAND = [BUILD / "keymoot", "hsm", "init"]
+    SERVER = [BUILD / "keymootd", "--config"]
+    COMMAND = [BUILD / "keymoot", "hsm", "init", "--server-config"]
 
     def setUp(self):
         cluster = self.start_cluster(hsm=True)
@@ -165,7 +165,7 @@ class InterruptedLogin(ClusterTest):
             fake_hsm.path(self.server, name).unlink(missing_ok=True)
 
         with fake_hsm.setting(self.server, "hold-login"):
-            process = subprocess.Popen([*command, "--config", self.server.config], **options)
+            process = subprocess.Popen([*command, self.server.config], **options)
             self.addCleanup(process.kill)
             wait_until(fake_hsm.path(self.server, "held").exists, "the login has begun")
             yield process
