@@ -35,7 +35,9 @@ mkdir -m 1777 /mnt/dev/shm
 mount --bind /mnt/dev /dev
 
 install $build/keymoot $build/keymoot-agent $build/keymoot-console /usr/bin
+install $build/keymoot-key-restore /usr/bin
 install $build/keymootd $build/keymoot-keys $build/keymoot-fetch /usr/sbin
+install $build/keymoot-admin $build/keymoot-hsm /usr/sbin
 install -Dt /usr/lib/keymoot $build/.libs/keymoot-pkcs11.so
 install -t /usr/lib/keymoot $source/contrib/systemd/{scheduled-backup,ship-audit-log}
 install -Dt /usr/share/doc/keymoot/examples -m 644 $source/conf/backup.conf
