@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 # Unit tests. Each is a cmocka program; by default its source is NAME.c.
-dist_check_SCRIPTS += tests/unit/cryptoki-headers tests/unit/nng-linkage
-TESTS += tests/unit/cryptoki-headers tests/unit/nng-linkage
+dist_check_SCRIPTS += tests/unit/cryptoki-headers tests/unit/keymootd-linkage \
+	tests/unit/nng-linkage
+TESTS += tests/unit/cryptoki-headers tests/unit/keymootd-linkage tests/unit/nng-linkage
 EXTRA_DIST += tests/unit/wait.h tests/unit/unit.h
 
 if HAVE_TEST_LIBS

@@ -26,5 +26,9 @@ def test_cryptoki_headers(run_suite):
     run_suite("tests/unit/cryptoki-headers")
 
 
+def test_keymootd_linkage(run_suite):
+    run_suite("tests/unit/keymootd-linkage")
+
+
 def test_nng_linkage(run_suite):
     run_suite("tests/unit/nng-linkage")

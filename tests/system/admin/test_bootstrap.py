@@ -13,7 +13,7 @@ import pytest
 from fixture import BUILD, backup, master_key, wait_until, wire
 from fixture.bootstrap import BootstrapTest, contents, place
 from fixture.enrollment import connect_with, read_invitation, succeeded
-from fixture.environment import TIMEOUT_S
+from fixture.environment import SERVER_PROGRAMS, TIMEOUT_S
 from fixture.interrupt import interruptions
 from fixture.remedy import advised
 
@@ -429,8 +429,9 @@ class AsRoot(BootstrapTest):
         self.user = "nobody"
         self.owner = pwd.getpwnam(self.user)
         self.cluster.directory.chmod(0o755)
-        self.program = shutil.copy(BUILD / "keymootd", self.cluster.directory)
-        shutil.copy(BUILD / "keymoot-keys", self.cluster.directory)
+        for name in SERVER_PROGRAMS:
+            shutil.copy(BUILD / name, self.cluster.directory)
+        self.program = self.cluster.directory / "keymootd"
 
     def as_user(self, *command):
         ids = [f"--reuid={self.owner.pw_uid}", f"--regid={self.owner.pw_gid}", "--clear-groups"]
@@ -524,7 +525,8 @@ class AsRoot(BootstrapTest):
 
     def test_the_ceremony_leaves_the_hsms_files_to_the_servers_user(self):
         def hsm(server, *arguments):
-            return succeeded(self.keymoot("hsm", *arguments, "--server-config", server.config)).stdout
+            command = ["hsm", *arguments, "--server-config", server.config]
+            return succeeded(self.keymoot(*command)).stdout
 
         outputs = [self.create(*self.hsm_options(self.a)).stdout]
         outputs.append(self.join(self.b, self.invite(self.b), *self.hsm_options(self.b)))
@@ -593,7 +595,8 @@ class AsRoot(BootstrapTest):
         protected = self.a.directory / "data/raft.new-recover"
         protected.mkdir(0o755)
         (protected / "ca.key").touch()
-        self.assert_fails(self.keymoot("recover", "--yes", "--server-config", self.a.config), "denied")
+        recovery = self.keymoot("recover", "--yes", "--server-config", self.a.config)
+        self.assert_fails(recovery, "denied")
         self.assertTrue((protected / "ca.key").exists())
 
         succeeded(self.keymoot("backup", "verify", *source, "--master-key", key, stdin=shares))

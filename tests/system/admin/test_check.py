@@ -11,7 +11,7 @@ import tempfile
 import pytest
 
 from fixture import BUILD, ClusterTest, wait_until
-from fixture.environment import TIMEOUT_S
+from fixture.environment import SERVER_PROGRAMS, TIMEOUT_S
 from fixture.issuer import Issuer
 
 USER = "nobody"
@@ -176,8 +176,7 @@ class Check(ClusterTest):
 
         # USER may have no access to the build directory.
         programs = self.public_directory()
-        keymootd = shutil.copy(BUILD / "keymootd", programs)
-        shutil.copy(BUILD / "keymoot-keys", programs)
+        keymootd, *_ = (shutil.copy(BUILD / name, programs) for name in SERVER_PROGRAMS)
         shell(f"cp -a {self.cluster.directory} intact", programs)
 
         host, port = self.server.address

@@ -664,7 +664,7 @@ class WithTpm(BootstrapTest):
         script = f"""mount --bind {run} /run && cd /run/keymoot || exit
             {before}
             {assignments} {command} 2>/dev/null
-            {BUILD}/keymootd --check-restart {self.a.config} >/dev/null"""
+            {BUILD}/keymoot-admin --check-restart {self.a.config} >/dev/null"""
         return execute(["unshare", "--mount", "sh", "-c", script])
 
     def check_that_the_timer_reports_a_failed_tpm(self):
@@ -714,7 +714,8 @@ class WithTpm(BootstrapTest):
             self.assert_fails(protect, "Lost hardware")
 
             restore = ["restore", "all.kmb", "--master-key-only", "--yes"]
-            restored = succeeded(self.keymoot(*restore, "--server-config", self.a.config, stdin=shares))
+            config = ["--server-config", self.a.config]
+            restored = succeeded(self.keymoot(*restore, *config, stdin=shares))
             self.assertIn("encrypted under the TPM", restored.stdout)
 
             path.unlink()

@@ -98,11 +98,11 @@ class RestoreDrill(ClusterTest):
                 children = Path(f"/proc/{process.pid}/task/{process.pid}/children")
                 wait_until(children.read_text, "the rehearsal has begun")
                 child = Path("/proc", children.read_text().strip())
-                wait_until(lambda: "keymootd" in (child / "comm").read_text(), "keymootd runs")
+                wait_until(lambda: "keymoot-admin" in (child / "comm").read_text(), "it runs")
 
                 process.send_signal(number)
                 self.assertNotEqual(process.wait(TIMEOUT_S), 0)
-                wait_until(lambda: has_ended(child), "keymootd has ended")
+                wait_until(lambda: has_ended(child), "keymoot-admin has ended")
 
         self.assertEqual(list(directory.iterdir()), [])
 

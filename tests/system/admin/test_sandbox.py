@@ -9,6 +9,7 @@ from unittest import mock
 import pytest
 
 from fixture import ClusterTest, fake_hsm
+from fixture.environment import SERVER_PROGRAMS
 
 pytestmark = pytest.mark.regression
 
@@ -88,7 +89,7 @@ class Sandbox(ClusterTest):
     def test_the_server_confines_the_library(self):
         later = self.root / "pki/created-later"
         self.server.copy_programs(self.root / "bin")
-        programs = "bin/keymootd", "bin/keymoot-keys"
+        programs = [f"bin/{name}" for name in SERVER_PROGRAMS]
         attempts = [*ALLOWED, *FORBIDDEN, f"cat {later}"]
         attempts += [attempt.format(path) for path in programs for attempt in CHANGES]
         fake_hsm.install(self.server, on_generate=script(attempts))

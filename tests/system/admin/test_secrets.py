@@ -557,10 +557,11 @@ class Credentials(SecretCommandTest):
             export KEYMOOT_PIN=$(cat shop.pin) PHRASE=passphrase
             openssl pkey -in pki/app.key -aes128 -passout env:PHRASE |
                 keymoot key import --label k --passphrase-file env:PHRASE
-            KEYMOOTD=$PWD/spy keymoot hsm status
+            KEYMOOTD=$PWD/keymootd keymoot hsm status
         """
-        (self.directory / "spy").touch(0o700)
-        (self.directory / "spy").write_text("#!/bin/sh\necho PIN: ${KEYMOOT_PIN-none}")
+        spy = self.directory / "keymoot-admin"
+        spy.touch(0o700)
+        spy.write_text("#!/bin/sh\necho PIN: ${KEYMOOT_PIN-none}")
         self.assertIn(b"PIN: none", self.output(self.shell(script)))
 
         self.cluster.new_token("db")

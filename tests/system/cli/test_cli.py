@@ -51,6 +51,9 @@ def test_the_configuration_of_openssl_is_ignored(tmp_path):
         ("keymoot", "microhttpd|gnutls|nghttp2"),
         ("keymoot-agent", "smartcols|yaml|sqlite|gfshare"),
         ("keymoot-console", "smartcols|yaml|sqlite|gfshare|nghttp2|systemd"),
+        ("keymoot-key-restore", "microhttpd|gnutls|nghttp2|sqlite|nng|uv"),
+        ("keymoot-hsm", "microhttpd|gnutls|sqlite|nng|uv|yaml|systemd"),
+        ("keymoot-admin", "microhttpd|gnutls"),
     ],
 )
 def test_a_program_needs_only_the_libraries_that_it_uses(program, unused):

@@ -149,7 +149,8 @@ options_cannot_be_abbreviated() {
     expect 2 "unknown option '--forc'" pki init prod --ca-dir "$pki" --forc
     expect 2 "unknown option '--ca-di'" pki init prod --ca-di=x
     keymoot=$bin/keymootd expect 2 "unknown option '--ini'" --config x.conf --ini
-    keymoot=$bin/keymootd expect 2 "unknown option '--y'" --recover --config x.conf --y
+    expect 2 "unknown option '--y'" recover --server-config x.conf --y
+    expect 2 "unknown option '--config'" hsm status --config x.conf
 }
 
 a_ca_issues_certificates_that_verify() {
@@ -308,25 +309,28 @@ an_unreachable_cluster_exits_with_3() {
     expect 3 "$advice" cluster remove --id 3 --timeout 1 --config "$conf"
 }
 
-cluster_init_executes_keymootd() {
+cluster_init_executes_keymoot_admin() {
     local init=(cluster init --server-config x.conf)
     local rc=0
-    printf '#!/bin/sh\necho "$@" >&2\nexit 42\n' >"$scratch/keymootd"
-    chmod 755 "$scratch/keymootd"
+    printf '#!/bin/sh\necho "$@" >&2\nexit 42\n' >"$scratch/keymoot-admin"
+    chmod 755 "$scratch/keymoot-admin"
 
     KEYMOOTD=$scratch/keymootd "$keymoot" "${init[@]}" --join 2>"$output" || rc=$?
     [ "$rc" -eq 42 ]
-    [ "$(cat "$output")" = "--init --config x.conf --join" ]
-    KEYMOOTD=$scratch/none expect 1 "$scratch/none: No such file" "${init[@]}"
+    [ "$(cat "$output")" = "${init[*]} --join" ]
+    KEYMOOTD=$scratch/none/keymootd expect 1 "none/keymoot-admin: No such file" "${init[@]}"
+
+    # Help needs none of the server's programs.
+    KEYMOOTD=$scratch/none/keymootd expect 0 "--join" "${init[@]}" --help
 
     # Next to keymoot.
     cp "$keymoot" "$scratch/keymoot"
-    keymoot=$scratch/keymoot expect 42 --init "${init[@]}"
+    keymoot=$scratch/keymoot expect 42 "cluster init" "${init[@]}"
 
     # In PATH.
     mkdir "$scratch/alone"
     mv "$scratch/keymoot" "$scratch/alone/"
-    PATH=$scratch:$PATH keymoot=$scratch/alone/keymoot expect 42 --init "${init[@]}"
+    PATH=$scratch:$PATH keymoot=$scratch/alone/keymoot expect 42 "cluster init" "${init[@]}"
 }
 
 a_write_error_on_standard_output_is_a_failure() {
@@ -348,6 +352,6 @@ a_write_error_on_standard_output_is_a_failure() {
     unusable_certificates_in_the_configuration_are_named \
     the_sample_configuration_parses \
     an_unreachable_cluster_exits_with_3 \
-    cluster_init_executes_keymootd \
+    cluster_init_executes_keymoot_admin \
     a_write_error_on_standard_output_is_a_failure
 run_tests "$@"

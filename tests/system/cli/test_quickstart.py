@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from fixture.environment import BUILD, SOURCE, TIMEOUT_S
+from fixture.environment import BUILD, SERVER_PROGRAMS, SOURCE, TIMEOUT_S
 from fixture.quickstart import Quickstart
 
 # pkcs11-tool cannot load a module that was built with a sanitizer.
@@ -177,7 +177,7 @@ def test_an_ordinary_user_needs_only_the_script_and_the_programs():
         copy.chmod(0o755)
         for root, name in [
             *((SOURCE, name) for name in ("README.md", "contrib/quickstart")),
-            *((BUILD, name) for name in ("keymoot", "keymootd", "keymoot-keys")),
+            *((BUILD, name) for name in ("keymoot", *SERVER_PROGRAMS)),
             (BUILD, ".libs/keymoot-pkcs11.so"),
         ]:
             (copy / name).parent.mkdir(exist_ok=True)

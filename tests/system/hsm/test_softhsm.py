@@ -3,6 +3,7 @@
 
 import contextlib
 import os
+import shutil
 import signal
 import subprocess
 import time
@@ -10,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from fixture import BUILD, ClusterTest, fake_hsm, keyset, wait_until
+from fixture import BUILD, ClusterTest, fake_hsm, keyset, master_key, wait_until
 from fixture import ck, made, mechanism, reference, template
 from fixture.cluster import SANITIZER_REPORT
 from fixture.environment import TIMEOUT_S
@@ -137,6 +138,39 @@ class Races(ClusterTest):
                 for _ in range(ROUNDS):
                     keyset.listed_sets(operator)
             self.assertEqual(cluster.status().hsm.restarts, 0)
+
+
+class Programs(ClusterTest):
+    def test_a_server_keeps_its_own_programs_and_refuses_those_of_another_release(self):
+        cluster = self.start_cluster(hsm=True)
+        (server,) = cluster.servers
+        cluster.stop()
+        server.copy_programs(cluster.directory / "bin")
+        program = server.program.with_name("keymoot-hsm")
+        release = subprocess.check_output([server.program, "--version"], text=True).split()[1]
+        other = "9" * len(release)
+
+        program.write_bytes(program.read_bytes().replace(release.encode(), other.encode()))
+        start = [server.program, "--config", server.config]
+        for command in start, [*start, "--check"]:
+            process = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
+            self.assertGreater(process.returncode, 0, command)
+            self.assertIn(f"is {other}; install keymoot-hsm {release}", process.stderr)
+
+        server.copy_programs(program.parent)
+        cluster.start()
+        for path in program.parent.iterdir():
+            path.unlink()
+            shutil.copy("/bin/false", path)
+
+        def has_restarted():
+            hsm = cluster.status().hsm
+            return hsm.restarts > 0 and hsm.state == "up"
+
+        wait_until(lambda: cluster.status().hsm.state == "up", "the HSM is up")
+        os.kill(server.pid_of("hsm"), signal.SIGKILL)
+        wait_until(has_restarted, "a new HSM process serves")
+        master_key.rotate(cluster)  # its check of a restart logs in to the HSM
 
 
 def pause_child_and_kill(pid, number):
