@@ -68,7 +68,8 @@ keymoot_admin_SOURCES = \
 	server/admin/systemd_unit.c \
 	server/admin/systemd_unit.h
 
-server_protos = server/store/log.proto server/backend/process/hsm.proto
+server_protos = server/store/log.proto server/backend/request.proto \
+	server/backend/process/hsm.proto
 server_generated = $(server_protos:.proto=.pb-c.c) $(server_protos:.proto=.pb-c.h)
 BUILT_SOURCES += $(server_generated)
 CLEANFILES += $(server_generated)
