@@ -464,6 +464,8 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/backend/key_cache.h \
 	server/backend/keyring.c \
 	server/backend/keyring.h \
+	server/backend/request.c \
+	server/backend/request.h \
 	server/backend/router.c \
 	server/backend/router.h \
 	server/policy/algorithm.c \

@@ -149,7 +149,7 @@ static enum km_backend_result import(struct tester *t, struct key *key)
     Kml__Attr attrs[KM_ATTRS_MAX];
     Kml__Attr *pointers[KM_ATTRS_MAX];
 
-    KM_TRY(t->builtin->ops->reveal(t->builtin, &key->original, &packed, t->error));
+    KM_TRY(km_backend_reveal(t->builtin, &key->original, &packed, t->error));
     KM_CLEANUP(km_message_freep)
     Kmw__Template *secrets = kmw__template__unpack(NULL, packed.len, packed.data);
     if (!secrets)
@@ -162,26 +162,29 @@ static enum km_backend_result import(struct tester *t, struct key *key)
         pointers[i] = &attrs[i];
     }
 
-    return t->hsm->ops->import(t->hsm, key->metadata, pointers, secrets->n_attrs, &key->record,
-                               t->error);
+    return km_backend_import(t->hsm, key->metadata, pointers, secrets->n_attrs, &key->record,
+                             t->error);
 }
 
 static enum km_backend_result create(struct tester *t, struct key *key, const struct km_mech *mech)
 {
     bool is_pair = km_key_type_is_asymmetric(key->kind->type);
-    Kml__Object *public = is_pair ? &key->public : NULL;
+    bool is_imported = key->kind->flags & IMPORTED;
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__GENERATE, NULL, mech, NULL);
+    Kml__Object made[] = {KML__OBJECT__INIT, KML__OBJECT__INIT};
 
     key_clear(key);
     KM_TRY(describe(key->kind, is_pair ? CKO_PRIVATE_KEY : CKO_SECRET_KEY, &key->metadata));
     if (is_pair)
         KM_TRY(describe(key->kind, CKO_PUBLIC_KEY, &key->public_metadata));
-    if (!(key->kind->flags & IMPORTED))
-        return t->hsm->ops->generate(t->hsm, mech, key->public_metadata, key->metadata, public,
-                                     &key->record, t->error);
 
-    KM_TRY(t->builtin->ops->generate(t->builtin, mech, key->public_metadata, key->metadata, public,
-                                     &key->original, t->error));
-    return import(t, key);
+    request.metadata = key->metadata;
+    request.public_metadata = key->public_metadata;
+    KM_TRY(km_backend_call(is_imported ? t->builtin : t->hsm, &request, made, NULL, t->error));
+
+    *(is_imported ? &key->original : &key->record) = made[0];
+    key->public = made[1];
+    return is_imported ? import(t, key) : KM_BE_OK;
 }
 
 /* --- using keys --- */
@@ -235,11 +238,12 @@ static enum km_backend_result perform(struct tester *t, const Kml__Object *recor
                                       Kmw__CryptoRequest__Operation operation,
                                       Kmw__CryptoRequest *use, ProtobufCBinaryData *ret)
 {
-    struct km_backend *backend = backend_of(t, record);
+    Kmh__Request request =
+        km_backend_request(KMH__REQUEST__OP__USE, record, km_mech(use->mechanism->type), NULL);
 
     use->operation = operation;
-    return backend->ops->use(backend, record, km_mech(use->mechanism->type), use, &ret->data,
-                             &ret->len, t->error);
+    request.use = use;
+    return km_backend_call(backend_of(t, record), &request, NULL, ret, t->error);
 }
 
 /* Performs the key's operation and its inverse, one of them in software if that is possible. */
@@ -252,6 +256,7 @@ static enum km_backend_result use_key(struct tester *t, struct key *key, const s
     uint8_t iv[BLOCK_LEN] = "keymoot check";
     Kmw__Mechanism param = parameters(t, key, mech, iv);
     Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
+    Kmh__Request request;
 
     use.mechanism = &param;
     use.data = plain;
@@ -271,18 +276,22 @@ static enum km_backend_result use_key(struct tester *t, struct key *key, const s
         km_error_set(t->error, "the decrypted text differs from the original");
         return km_bytes_equal(t->second, plain) ? KM_BE_OK : KM_BE_ARG;
     case CKF_UNWRAP:
-        KM_TRY(t->hsm->ops->wrap(t->hsm, sender, &t->keys[0].record, mech, &param, &t->first.data,
-                                 &t->first.len, t->error));
-        struct km_backend *backend = backend_of(t, receiver);
-        return backend->ops->unwrap(backend, receiver, mech, &param, &t->first, t->made.metadata,
-                                    &t->made.record, t->error);
+        request = km_backend_request(KMH__REQUEST__OP__WRAP, sender, mech, &param);
+        request.other = &t->keys[0].record;
+        KM_TRY(km_backend_call(t->hsm, &request, NULL, &t->first, t->error));
+
+        request = km_backend_request(KMH__REQUEST__OP__UNWRAP, receiver, mech, &param);
+        request.data = t->first;
+        request.metadata = t->made.metadata;
+        return km_backend_call(backend_of(t, receiver), &request, &t->made.record, NULL, t->error);
     default:
         /* The result is readable, as in TLS, so the HSM need not be able to store it. */
         if (km_metadata_put_bool(t->made.metadata, CKA_SENSITIVE, false) != KM_OK)
             return KM_BE_NO_MEMORY;
 
-        const struct km_derivation from = {.base = &key->record, .mech = mech, .param = &param};
-        return t->hsm->ops->derive(t->hsm, &from, &t->made.metadata, 1, &t->made.record, t->error);
+        request = km_backend_request(KMH__REQUEST__OP__DERIVE, &key->record, mech, &param);
+        request.metadata = t->made.metadata;
+        return km_backend_call(t->hsm, &request, &t->made.record, NULL, t->error);
     }
 }
 

@@ -32,7 +32,7 @@ static EVP_PKEY *derive_key(struct km_backend *backend, const struct km_identity
     uint8_t seed[MAC_LEN];
     EVP_PKEY *key = NULL;
 
-    if (backend->ops->mac(backend, "enrollment", generation, NULL, 0, seed) == KM_BE_OK)
+    if (km_backend_mac(backend, "enrollment", generation, NULL, 0, seed) == KM_BE_OK)
         key = EVP_PKEY_new_raw_private_key(EVP_PKEY_ED25519, NULL, seed, sizeof(seed));
 
     km_wipe(seed, sizeof(seed));
@@ -59,8 +59,7 @@ static enum km_err compute_stamp(struct km_backend *backend, X509 *cert, uint8_t
     memcpy(data + NONCE_LEN, identity.tls_key, KM_TLS_KEY_LEN);
     memcpy(data + NONCE_LEN + KM_TLS_KEY_LEN, &end_s, sizeof(end_s));
 
-    if (backend->ops->mac(backend, "enrollment", KM_MAC_CURRENT, data, sizeof(data), ret) !=
-        KM_BE_OK)
+    if (km_backend_mac(backend, "enrollment", KM_MAC_CURRENT, data, sizeof(data), ret) != KM_BE_OK)
         return KM_ERR_CLOSED;
     return KM_OK;
 }
@@ -169,8 +168,8 @@ static bool crypt_jwt(struct km_backend *backend, const X509 *cert, uint32_t gen
 
     assert(len <= KM_JWT_MAX);
     bool is_done = cipher &&
-                   backend->ops->mac(backend, "jwt", generation, ASN1_STRING_get0_data(serial),
-                                     (size_t)ASN1_STRING_length(serial), key) == KM_BE_OK &&
+                   km_backend_mac(backend, "jwt", generation, ASN1_STRING_get0_data(serial),
+                                  (size_t)ASN1_STRING_length(serial), key) == KM_BE_OK &&
                    EVP_EncryptInit(cipher, EVP_aes_256_ctr(), key, iv) == 1 &&
                    EVP_EncryptUpdate(cipher, ret, &len, in, len) == 1;
 

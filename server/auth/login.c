@@ -44,7 +44,7 @@ static void put_binding(struct km_writer *writer, const struct km_pin_binding *b
 static enum km_err mac(struct km_backend *backend, const char *purpose, uint32_t generation,
                        const uint8_t *data, size_t len, uint8_t ret[MAC_LEN])
 {
-    if (backend->ops->mac(backend, purpose, generation, data, len, ret) != KM_BE_OK)
+    if (km_backend_mac(backend, purpose, generation, data, len, ret) != KM_BE_OK)
         return KM_ERR_CLOSED;
     return KM_OK;
 }

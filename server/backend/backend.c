@@ -1,17 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Helpers that all back ends share: the cancellation of requests, the uniform errors of unwrapping,
- * the functions that need no key, and the cost of operations. The cancellation check is
- * thread-local; there is no other state. Any thread.
+ * Helpers that all back ends and their callers share: common requests, their cancellation, the
+ * uniform errors of unwrapping, the functions that need no key, and the cost of operations. The
+ * cancellation check is thread-local; there is no other state. Any thread.
  */
 #include "server/backend/backend.h"
 
 #include "common/object/metadata.h"
 #include "common/object/pubkey.h"
+#include "common/util/try.h"
+#include "common/wire/message.h"
 
 #include <openssl/crypto.h>
 #include <openssl/err.h>
 #include <openssl/rand.h>
+#include <stdlib.h>
 #include <string.h>
 
 /* Limits of the cost classes, in bytes. */
@@ -56,9 +59,8 @@ CK_RV km_unwrap_refusal(struct km_error *error)
                       "check the unwrapping key, CKA_KEY_TYPE and CKA_VALUE_LEN");
 }
 
-enum km_backend_result km_software_random(struct km_backend *backend, uint8_t *ret, size_t len)
+enum km_backend_result km_software_random(uint8_t *ret, size_t len)
 {
-    (void)backend;
     if (RAND_bytes_ex(NULL, ret, len, 0 /* the default strength */) == 1)
         return KM_BE_OK;
 
@@ -79,6 +81,83 @@ bool km_software_mechanism_info(struct km_backend *backend, const struct km_mech
     return true;
 }
 
+enum km_backend_result km_backend_call(struct km_backend *backend, const Kmh__Request *request,
+                                       Kml__Object *ret_objects, ProtobufCBinaryData *ret_data,
+                                       struct km_error *error)
+{
+    return backend->ops->call(backend, request, ret_objects, ret_data, error);
+}
+
+enum km_backend_result km_backend_import(struct km_backend *backend, Kml__Metadata *metadata,
+                                         Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
+                                         struct km_error *error)
+{
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__IMPORT, NULL, NULL, NULL);
+
+    request.metadata = metadata;
+    request.secrets = (Kml__Attr **)secrets;
+    request.n_secrets = n;
+    return km_backend_call(backend, &request, ret, NULL, error);
+}
+
+enum km_backend_result km_backend_reseal(struct km_backend *backend, const Kml__Object *old,
+                                         const Kml__Metadata *metadata, Kml__Object *ret,
+                                         struct km_error *error)
+{
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__RESEAL, old, NULL, NULL);
+
+    request.metadata = (Kml__Metadata *)metadata;
+    return km_backend_call(backend, &request, ret, NULL, error);
+}
+
+static void wipe_and_free(ProtobufCBinaryData *bytes)
+{
+    km_wipe(bytes->data, bytes->len);
+    free(bytes->data);
+}
+
+enum km_backend_result km_backend_reveal(struct km_backend *backend, const Kml__Object *object,
+                                         struct km_secret *ret, struct km_error *error)
+{
+    const Kmh__Request request = km_backend_request(KMH__REQUEST__OP__REVEAL, object, NULL, NULL);
+    KM_CLEANUP(wipe_and_free) ProtobufCBinaryData value = {0, NULL};
+
+    KM_TRY(km_backend_call(backend, &request, NULL, &value, error));
+    return km_secret_new_from(ret, value.data, value.len) == KM_OK ? KM_BE_OK : KM_BE_NO_MEMORY;
+}
+
+void km_backend_evict(struct km_backend *backend, const Kml__Object *object)
+{
+    const Kmh__Request request = km_backend_request(KMH__REQUEST__OP__FORGET, object, NULL, NULL);
+
+    km_backend_call(backend, &request, NULL, NULL, &(struct km_error){0});
+}
+
+enum km_backend_result km_backend_mac(struct km_backend *backend, const char *purpose,
+                                      uint32_t generation, const uint8_t *data, size_t len,
+                                      uint8_t ret[KM_BACKEND_MAC_LEN])
+{
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__MAC, NULL, NULL, NULL);
+    KM_CLEANUP(wipe_and_free) ProtobufCBinaryData mac = {0, NULL};
+
+    request.purpose = (char *)purpose;
+    request.number = generation;
+    request.data = km_bytes(data, len);
+    KM_TRY(km_backend_call(backend, &request, NULL, &mac, &(struct km_error){0}));
+    if (mac.len != KM_BACKEND_MAC_LEN)
+        return KM_BE_UNAVAILABLE;
+
+    memcpy(ret, mac.data, mac.len);
+    return KM_BE_OK;
+}
+
+enum km_backend_result km_backend_probe(struct km_backend *backend)
+{
+    const Kmh__Request request = km_backend_request(KMH__REQUEST__OP__STATUS, NULL, NULL, NULL);
+
+    return km_backend_call(backend, &request, NULL, NULL, &(struct km_error){0});
+}
+
 enum km_err km_backend_verify_mac(struct km_backend *backend, uint32_t *generation,
                                   const uint8_t *data, size_t len, const uint8_t mac[32])
 {
@@ -89,7 +168,7 @@ enum km_err km_backend_verify_mac(struct km_backend *backend, uint32_t *generati
         *generation = newest - age;
 
         enum km_backend_result result =
-            backend->ops->mac(backend, "session", *generation, data, len, expected);
+            km_backend_mac(backend, "session", *generation, data, len, expected);
 
         if (result == KM_BE_BAD_RECORD)
             break;

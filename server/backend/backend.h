@@ -2,7 +2,8 @@
  *
  * The interface of a cryptographic back end. Only back ends handle plaintext keys; the rest of the
  * server handles sealed records (kml.Object). There are two implementations, builtin/ (OpenSSL) and
- * pkcs11/ (an HSM), and a router that chooses between them.
+ * pkcs11/ (an HSM), and a router that chooses between them. An operation is a Kmh__Request, which
+ * request.proto describes.
  *
  * Mechanism parameters and CryptoRequests must have passed the checks of
  * common/crypto/mech_param.h, and the caller must have authorized the operation.
@@ -14,12 +15,13 @@
  */
 #pragma once
 
+#include "common/object/object.pb-c.h"
 #include "common/pkcs11/mech.h"
+#include "common/seal/master_key_file.h"
 #include "common/util/secret.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/backend/keyring.h"
-#include "common/seal/master_key_file.h"
-#include "common/object/object.pb-c.h"
+#include "server/backend/request.h"
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -47,131 +49,37 @@ enum km_backend_result {
     KM_BE_REFUSED,
 };
 
-/* The inputs of a C_DeriveKey, or of generating a key from a password. */
-struct km_derivation {
-    const Kml__Object *base;  /* NULL for PBKDF2 */
-    const Kml__Object *other; /* a second key or the salt key; may be NULL */
-    const struct km_mech *mech;
-    const Kmw__Mechanism *param;
-    size_t data_len; /* requested length of a data object, which has no CKA_VALUE_LEN; may be 0 */
-};
-
 #define KM_BACKEND_BATCH_MAX 8
+#define KM_BACKEND_MAC_LEN 32
 
-/* The arguments and results of one ops->use. */
-struct km_key_use {
-    const Kml__Object *object;
-    const struct km_mech *mech;
-    Kmw__CryptoRequest request;
-
+/* A request that creates no object, and its outcome; see km_backend_call. */
+struct km_batched_request {
+    Kmh__Request request;
     enum km_backend_result result;
-    uint8_t *data;
-    size_t len;
+    ProtobufCBinaryData data;
     struct km_error error;
 };
 
 struct km_backend;
 
-/* Functions that create a key take its metadata with the template's attributes. They add the
- * attributes that follow from the key (CKA_MODULUS, CKA_EC_POINT, CKA_VALUE_LEN, CKA_CHECK_VALUE,
- * ...) in place, and return a record whose `metadata` and `seal` the caller frees with free(). */
+/* See km_backend_call. */
+typedef enum km_backend_result
+km_backend_call_fn(struct km_backend *backend, const Kmh__Request *request,
+                   Kml__Object *ret_objects, ProtobufCBinaryData *ret_data, struct km_error *error);
+
 struct km_backend_ops {
-    /* Frees the back end. No call may be in progress. */
-    void (*close)(struct km_backend *backend);
+    km_backend_call_fn *call;
 
-    /* Generates a key pair or a secret key. `ret_secret` receives the private or secret key, and
-     * `ret_public` the public key, which has no seal. For a secret key, `public_metadata` and
-     * `ret_public` are NULL. */
-    enum km_backend_result (*generate)(struct km_backend *backend, const struct km_mech *mech,
-                                       Kml__Metadata *public_metadata, Kml__Metadata *metadata,
-                                       Kml__Object *ret_public, Kml__Object *ret_secret,
-                                       struct km_error *error);
-
-    /* Imports a key or a private data object. `secrets` holds its `n` secret attributes (CKA_VALUE,
-     * CKA_PRIVATE_EXPONENT, ...), which the caller wipes. */
-    enum km_backend_result (*import)(struct km_backend *backend, Kml__Metadata *metadata,
-                                     Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
-                                     struct km_error *error);
-
-    /* Seals the secret of `old` again, with new metadata, and verifies the result. */
-    enum km_backend_result (*reseal)(struct km_backend *backend, const Kml__Object *old,
-                                     const Kml__Metadata *metadata, Kml__Object *ret,
-                                     struct km_error *error);
-
-    /* Returns the secret attributes in plaintext, as a packed kmw.Template that the caller frees.
-     * The caller must have checked that the object's attributes permit this. */
-    enum km_backend_result (*reveal)(struct km_backend *backend, const Kml__Object *object,
-                                     struct km_secret *ret, struct km_error *error);
+    /* Executes 1 to KM_BACKEND_BATCH_MAX requests at once. Only in the built-in back end. */
+    void (*call_batch)(struct km_backend *backend, struct km_batched_request *batch, size_t n);
 
     /* Returns the key sizes and the subset of `mech->flags` that the back end supports, or false if
-     * it does not support the mechanism. */
+     * it does not support the mechanism. Does not block. */
     bool (*mechanism_info)(struct km_backend *backend, const struct km_mech *mech,
                            CK_MECHANISM_INFO *ret);
 
-    /* Signs, verifies, encrypts or decrypts. The caller wipes and frees `*ret`; verification has no
-     * output. A wrong signature is KM_BE_ARG with CKR_SIGNATURE_INVALID. With `generate_iv`, the
-     * mechanism has a random IV, which an HSM may replace with its own. That one has the same
-     * length or KM_HSM_IV_LEN bytes, for which the buffer must have room. */
-    enum km_backend_result (*use)(struct km_backend *backend, const Kml__Object *object,
-                                  const struct km_mech *mech, const Kmw__CryptoRequest *use,
-                                  uint8_t **ret, size_t *ret_len, struct km_error *error);
-
-    /* As `use`, for 1 to KM_BACKEND_BATCH_MAX operations at once. Only in the built-in back end. */
-    void (*use_batch)(struct km_backend *backend, struct km_key_use *uses, size_t n);
-
-    /* Derives `n` objects, one for each element of `metadata`, into the array `ret`. A data object
-     * (CKM_HKDF_DATA) has its value in the metadata and no seal, unless it is a private token
-     * object. */
-    enum km_backend_result (*derive)(struct km_backend *backend,
-                                     const struct km_derivation *derivation,
-                                     Kml__Metadata *const *metadata, size_t n, Kml__Object *ret,
-                                     struct km_error *error);
-
-    /* Wraps `key` under the key `with`. The caller frees `*ret`. If the parameter asks the back end
-     * to generate the IV, the IV precedes the wrapped key. */
-    enum km_backend_result (*wrap)(struct km_backend *backend, const Kml__Object *with,
-                                   const Kml__Object *key, const struct km_mech *mech,
-                                   const Kmw__Mechanism *param, uint8_t **ret, size_t *ret_len,
-                                   struct km_error *error);
-
-    /* Unwraps `wrapped` with the key `with`. See km_unwrap_is_malleable. */
-    enum km_backend_result (*unwrap)(struct km_backend *backend, const Kml__Object *with,
-                                     const struct km_mech *mech, const Kmw__Mechanism *param,
-                                     const ProtobufCBinaryData *wrapped, Kml__Metadata *metadata,
-                                     Kml__Object *ret, struct km_error *error);
-
-    /* Creates a shared secret key and its ciphertext (ML-KEM). The caller frees `*ret_ciphertext`.
-     * NULL in an HSM's back end, as are `decapsulate`, `reveal`, `mac` and `random`. */
-    enum km_backend_result (*encapsulate)(struct km_backend *backend, const Kml__Object *public_key,
-                                          const struct km_mech *mech, const Kmw__Mechanism *param,
-                                          Kml__Metadata *metadata, Kml__Object *ret,
-                                          uint8_t **ret_ciphertext, size_t *ret_len,
-                                          struct km_error *error);
-
-    /* Recovers the shared secret key from `ciphertext`. */
-    enum km_backend_result (*decapsulate)(struct km_backend *backend,
-                                          const Kml__Object *private_key,
-                                          const struct km_mech *mech, const Kmw__Mechanism *param,
-                                          const ProtobufCBinaryData *ciphertext,
-                                          Kml__Metadata *metadata, Kml__Object *ret,
-                                          struct km_error *error);
-
-    /* Removes a destroyed or replaced record from the key cache, together with the session keys
-     * that were created from it. The record need not be cached. */
-    void (*evict)(struct km_backend *backend, const Kml__Object *object);
-
-    /* Computes HMAC-SHA-256 of `data` under a key that only this cluster's back ends hold. Each
-     * purpose ("pin", "ticket", ...) has its own key in each generation; see km_keyring_mac.
-     * KM_BE_BAD_RECORD means that the key was retired. All other errors are temporary. */
-    enum km_backend_result (*mac)(struct km_backend *backend, const char *purpose,
-                                  uint32_t generation, const uint8_t *data, size_t len,
-                                  uint8_t ret[32]);
-
-    /* Fills `ret` with `len` random bytes. */
-    enum km_backend_result (*random)(struct km_backend *backend, uint8_t *ret, size_t len);
-
-    /* The health check, called once a second. Returns KM_BE_OK while the back end works. */
-    enum km_backend_result (*probe)(struct km_backend *backend);
+    /* Frees the back end. No call may be in progress. */
+    void (*close)(struct km_backend *backend);
 };
 
 /* What a master key's file held when it was read. */
@@ -221,10 +129,44 @@ struct km_backend {
     struct km_keyring *keyring; /* NULL unless this comes from km_builtin_open */
 };
 
-/* The functions of struct km_backend_ops that need no key, and so ignore `backend`. */
-enum km_backend_result km_software_random(struct km_backend *backend, uint8_t *ret, size_t len);
-bool km_software_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
-                                CK_MECHANISM_INFO *ret);
+/* Executes `request`. If it creates objects, completes their metadata in place and stores their
+ * records in the array `ret_objects` (see km_request_drafts); the caller frees both fields of each.
+ * If it returns bytes, they go to `ret_data`, which the caller wipes and frees. Each of the two may
+ * be NULL if the operation has no such output, and is set only on success. */
+km_backend_call_fn km_backend_call;
+
+/* --- requests that many callers make --- */
+
+/* Imports a key or a private data object. `secrets` holds its `n` secret attributes (CKA_VALUE,
+ * CKA_PRIVATE_EXPONENT, ...), which the caller wipes. `metadata` and `ret` are as in
+ * km_backend_call. */
+enum km_backend_result km_backend_import(struct km_backend *backend, Kml__Metadata *metadata,
+                                         Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
+                                         struct km_error *error);
+
+/* Seals the secret of `old` again, with new metadata. The caller frees both fields of `ret`. */
+enum km_backend_result km_backend_reseal(struct km_backend *backend, const Kml__Object *old,
+                                         const Kml__Metadata *metadata, Kml__Object *ret,
+                                         struct km_error *error);
+
+/* Returns the secret attributes in plaintext, as a packed kmw.Template that the caller frees. The
+ * caller must have checked that the object's attributes permit this. */
+enum km_backend_result km_backend_reveal(struct km_backend *backend, const Kml__Object *object,
+                                         struct km_secret *ret, struct km_error *error);
+
+/* Removes a destroyed or replaced record from the key cache, which need not hold it. A failure is
+ * harmless, because a restarted child has an empty cache. */
+void km_backend_evict(struct km_backend *backend, const Kml__Object *object);
+
+/* Computes HMAC-SHA-256 of `data` under a key that only this cluster's back ends hold. Each purpose
+ * ("pin", "ticket", ...) has its own key in each generation; see km_keyring_mac. KM_BE_BAD_RECORD
+ * means that the key was retired. All other errors are temporary. */
+enum km_backend_result km_backend_mac(struct km_backend *backend, const char *purpose,
+                                      uint32_t generation, const uint8_t *data, size_t len,
+                                      uint8_t ret[KM_BACKEND_MAC_LEN]);
+
+/* The health check, called once a second. Returns KM_BE_OK while the back end works. */
+enum km_backend_result km_backend_probe(struct km_backend *backend);
 
 /* Checks a "session" MAC in constant time, with the keys of `*generation` and of all earlier ones
  * that are not retired. Sets `*generation` to the one that matches. Errors: KM_ERR_DENIED (wrong
@@ -232,6 +174,15 @@ bool km_software_mechanism_info(struct km_backend *backend, const struct km_mech
 enum km_err km_backend_verify_mac(struct km_backend *backend, uint32_t *generation,
                                   const uint8_t *data, size_t len,
                                   const uint8_t mac[32]) KM_CHECKED;
+
+/* --- functions that need no key --- */
+
+/* Fills `ret` with `len` random bytes. */
+enum km_backend_result km_software_random(uint8_t *ret, size_t len);
+
+/* The `mechanism_info` of the built-in back end. Ignores `backend`. */
+bool km_software_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
+                                CK_MECHANISM_INFO *ret);
 
 /* Makes the calling thread's RSA key generations in the built-in back end fail once
  * `is_canceled(arg)` returns true. NULL removes the check. */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The operations that only an HSM back end has: status, key sets and token objects. The back end
+ * The operations that only an HSM back end has: status and key sets. The back end
  * comes from km_hsm_open or km_router_hsm, and is implemented in pkcs11/. Any thread may call these
  * functions. They block until the HSM replies, unless stated otherwise.
  *
@@ -101,25 +101,3 @@ enum km_backend_result km_hsm_retire(struct km_backend *hsm, const struct km_key
  * is unavailable, the object remains as an orphan. KM_BE_OK also if there is nothing to destroy. */
 enum km_backend_result km_hsm_destroy(struct km_backend *hsm, const Kml__Object *object,
                                       struct km_error *error);
-
-/* Lists one page of the private keys, secret keys and certificates with handles above `after`.
- * `*ret` comes from `allocator`, and has no `kind` fields set. */
-enum km_backend_result km_hsm_list(struct km_backend *hsm, uint64_t after,
-                                   ProtobufCAllocator *allocator, Kmw__HsmListReply **ret,
-                                   struct km_error *error);
-
-/* Reads the attributes of a listed object and, if it is a key, uses it to identify it. `*ret`
- * comes from `allocator`. KM_BE_UNSUPPORTED: the object cannot be adopted. */
-enum km_backend_result km_hsm_describe(struct km_backend *hsm, const Kmw__HsmAdopt *request,
-                                       ProtobufCAllocator *allocator, Kmh__Description **ret,
-                                       struct km_error *error);
-
-/* Builds the record of an adopted key from `metadata`, which is completed in place, and a packed
- * kmh.Locator. The caller frees both fields of `ret`. */
-enum km_backend_result km_hsm_adopt(struct km_backend *hsm, Kml__Metadata *metadata,
-                                    const ProtobufCBinaryData *locator, Kml__Object *ret,
-                                    struct km_error *error);
-
-/* Destroys a listed object. The caller must have established that it is an orphan. */
-enum km_backend_result km_hsm_remove(struct km_backend *hsm, Kmw__HsmObject *object,
-                                     struct km_error *error);

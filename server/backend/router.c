@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Chooses the back end for each call: by the seal for an existing key, and by Metadata.backend for
- * a new one. If that is the HSM and this server has none, the client is sent to another server.
- * Constant after opening; any thread.
+ * Chooses the back end for each request, by the route of its operation. If that is the HSM and this
+ * server has none, the client is sent to another server. Constant after opening; any thread.
  */
 #include "server/backend/router.h"
 
@@ -24,232 +23,75 @@ static struct router *as_router(struct km_backend *backend)
     return (struct router *)backend;
 }
 
-/* An unavailable HSM does not stop the server: the built-in keys still work. */
-static enum km_backend_result map_result(const struct router *r, const struct km_backend *from,
-                                         enum km_backend_result result)
+static bool is_in_hsm(const Kml__Object *object)
 {
-    return from == r->hsm && result == KM_BE_UNAVAILABLE ? KM_BE_RETRY_OTHER : result;
+    return object && km_seal_is_hsm(&object->seal);
 }
 
-/* --- choosing a back end --- */
-
-static struct km_backend *backend_of_object(struct router *r, const Kml__Object *object)
+static bool is_sealed_elsewhere(const Kml__Object *object, bool is_for_hsm)
 {
-    return km_seal_is_hsm(&object->seal) ? r->hsm : r->builtin;
+    return object && object->seal.len > 0 && is_in_hsm(object) != is_for_hsm;
 }
 
-static struct km_backend *backend_for_new_key(struct router *r, const Kml__Metadata *metadata)
+static bool needs_hsm(const Kmh__Request *request)
 {
-    bool wants_hsm = metadata->backend && strcmp(metadata->backend, "hsm") == 0;
+    const Kml__Metadata *draft = request->metadata;
 
-    return wants_hsm && km_metadata_is_secret_or_private_key(metadata) ? r->hsm : r->builtin;
-}
-
-static bool should_fall_back(const struct router *r, const struct km_backend *target,
-                             enum km_backend_result result)
-{
-    return result == KM_BE_UNSUPPORTED && target != r->builtin && r->falls_back_to_builtin;
-}
-
-/* Refuses an operation that no HSM performs. */
-static enum km_backend_result refuse_hsm_key(const struct router *r, const char *reason,
-                                             struct km_error *error)
-{
-    if (!r->hsm)
-        return KM_BE_RETRY_OTHER;
-
-    km_fail_rv(error, CKR_FUNCTION_FAILED, "%s", reason);
-    return KM_BE_UNSUPPORTED;
-}
-
-/* --- the interface --- */
-
-static enum km_backend_result router_generate(struct km_backend *backend,
-                                              const struct km_mech *mech,
-                                              Kml__Metadata *public_metadata,
-                                              Kml__Metadata *metadata, Kml__Object *ret_public,
-                                              Kml__Object *ret_secret, struct km_error *error)
-{
-    struct router *r = as_router(backend);
-    struct km_backend *target = backend_for_new_key(r, metadata);
-
-    if (!target)
-        return KM_BE_RETRY_OTHER;
-
-    enum km_backend_result result =
-        map_result(r, target,
-                   target->ops->generate(target, mech, public_metadata, metadata, ret_public,
-                                         ret_secret, error));
-    if (should_fall_back(r, target, result)) {
-        *error = (struct km_error){0}; /* the HSM's refusal no longer applies */
-        result = r->builtin->ops->generate(r->builtin, mech, public_metadata, metadata, ret_public,
-                                           ret_secret, error);
+    switch (km_request_row(request)->route) {
+    case KM_ROUTE_BY_KEY:
+        return is_in_hsm(request->object);
+    case KM_ROUTE_BY_ANY_KEY:
+        return is_in_hsm(request->object) || is_in_hsm(request->other);
+    case KM_ROUTE_BY_DRAFT:
+        return draft->backend && strcmp(draft->backend, "hsm") == 0 &&
+               km_metadata_is_secret_or_private_key(draft);
+    default:
+        return false;
     }
-
-    return result;
 }
 
-static enum km_backend_result router_import(struct km_backend *backend, Kml__Metadata *metadata,
-                                            Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
-                                            struct km_error *error)
+/* Of the keys of two back ends, only a built-in key that an HSM wraps can reach the other one. */
+static CK_RV check_both_keys(const Kmh__Request *request, bool is_for_hsm, struct km_error *error)
+{
+    if (request->op == KMH__REQUEST__OP__WRAP && is_sealed_elsewhere(request->object, is_for_hsm))
+        return km_fail_rv(
+            error, CKR_KEY_NOT_WRAPPABLE,
+            "cannot wrap a key of the HSM under a key of the built-in back end; use a "
+            "wrapping key that is in the HSM, or a public key");
+    if (request->op != KMH__REQUEST__OP__WRAP && is_sealed_elsewhere(request->other, is_for_hsm))
+        return km_fail_rv(error, CKR_KEY_HANDLE_INVALID,
+                          "cannot combine a key of the HSM with a key of the built-in back end");
+    return CKR_OK;
+}
+
+static enum km_backend_result router_call(struct km_backend *backend, const Kmh__Request *request,
+                                          Kml__Object *ret_objects, ProtobufCBinaryData *ret_data,
+                                          struct km_error *error)
 {
     struct router *r = as_router(backend);
-    struct km_backend *target = backend_for_new_key(r, metadata);
+    bool is_for_hsm = needs_hsm(request);
 
-    if (!target)
+    if (is_for_hsm && !r->hsm)
         return KM_BE_RETRY_OTHER;
-
-    enum km_backend_result result =
-        map_result(r, target, target->ops->import(target, metadata, secrets, n, ret, error));
-    if (should_fall_back(r, target, result)) {
-        *error = (struct km_error){0}; /* the HSM's refusal no longer applies */
-        result = r->builtin->ops->import(r->builtin, metadata, secrets, n, ret, error);
-    }
-
-    return result;
-}
-
-static enum km_backend_result router_reseal(struct km_backend *backend, const Kml__Object *old,
-                                            const Kml__Metadata *metadata, Kml__Object *ret,
-                                            struct km_error *error)
-{
-    struct router *r = as_router(backend);
-    struct km_backend *target = backend_of_object(r, old);
-
-    return target ? map_result(r, target, target->ops->reseal(target, old, metadata, ret, error))
-                  : KM_BE_RETRY_OTHER;
-}
-
-static enum km_backend_result router_reveal(struct km_backend *backend, const Kml__Object *object,
-                                            struct km_secret *ret, struct km_error *error)
-{
-    struct router *r = as_router(backend);
-
-    if (km_seal_is_hsm(&object->seal))
-        return refuse_hsm_key(r, "the value of an HSM key cannot be read", error);
-    return r->builtin->ops->reveal(r->builtin, object, ret, error);
-}
-
-static enum km_backend_result router_use(struct km_backend *backend, const Kml__Object *object,
-                                         const struct km_mech *mech, const Kmw__CryptoRequest *use,
-                                         uint8_t **ret, size_t *ret_len, struct km_error *error)
-{
-    struct router *r = as_router(backend);
-    struct km_backend *target = backend_of_object(r, object);
-
-    return target ? map_result(r, target,
-                               target->ops->use(target, object, mech, use, ret, ret_len, error))
-                  : KM_BE_RETRY_OTHER;
-}
-
-/* A derived key belongs to the back end of its base key. */
-static enum km_backend_result router_derive(struct km_backend *backend,
-                                            const struct km_derivation *derivation,
-                                            Kml__Metadata *const *metadata, size_t n,
-                                            Kml__Object *ret, struct km_error *error)
-{
-    struct router *r = as_router(backend);
-    struct km_backend *target =
-        derivation->base ? backend_of_object(r, derivation->base) : r->builtin;
-
-    if (!target)
-        return KM_BE_RETRY_OTHER;
-    if (derivation->other && derivation->other->seal.len > 0 &&
-        backend_of_object(r, derivation->other) != target) {
-        km_fail_rv(error, CKR_KEY_HANDLE_INVALID,
-                   "cannot combine a key of the HSM with a key of the built-in back end");
+    if (check_both_keys(request, is_for_hsm, error) != CKR_OK)
         return KM_BE_UNSUPPORTED;
+
+    if (is_for_hsm) {
+        enum km_backend_result result =
+            km_backend_call(r->hsm, request, ret_objects, ret_data, error);
+        bool may_fall_back =
+            r->falls_back_to_builtin && km_request_row(request)->route == KM_ROUTE_BY_DRAFT;
+
+        /* An unavailable HSM does not stop the server: the built-in keys still work. */
+        if (result == KM_BE_UNAVAILABLE)
+            return KM_BE_RETRY_OTHER;
+        if (result != KM_BE_UNSUPPORTED || !may_fall_back)
+            return result;
+
+        *error = (struct km_error){0}; /* the HSM's refusal no longer applies */
     }
 
-    return map_result(r, target, target->ops->derive(target, derivation, metadata, n, ret, error));
-}
-
-static enum km_backend_result router_wrap(struct km_backend *backend, const Kml__Object *with,
-                                          const Kml__Object *key, const struct km_mech *mech,
-                                          const Kmw__Mechanism *param, uint8_t **ret,
-                                          size_t *ret_len, struct km_error *error)
-{
-    struct router *r = as_router(backend);
-    struct km_backend *target = km_seal_is_hsm(&with->seal) ? r->hsm : backend_of_object(r, key);
-
-    if (!target)
-        return KM_BE_RETRY_OTHER;
-    if (target == r->hsm && with->seal.len > 0 && !km_seal_is_hsm(&with->seal)) {
-        km_fail_rv(error, CKR_KEY_NOT_WRAPPABLE,
-                   "cannot wrap a key of the HSM under a key of the built-in back end; use a "
-                   "wrapping key that is in the HSM, or a public key");
-        return KM_BE_UNSUPPORTED;
-    }
-
-    return map_result(r, target,
-                      target->ops->wrap(target, with, key, mech, param, ret, ret_len, error));
-}
-
-static enum km_backend_result router_unwrap(struct km_backend *backend, const Kml__Object *with,
-                                            const struct km_mech *mech, const Kmw__Mechanism *param,
-                                            const ProtobufCBinaryData *wrapped,
-                                            Kml__Metadata *metadata, Kml__Object *ret,
-                                            struct km_error *error)
-{
-    struct router *r = as_router(backend);
-    struct km_backend *target = backend_of_object(r, with);
-
-    return target ? map_result(r, target,
-                               target->ops->unwrap(target, with, mech, param, wrapped, metadata,
-                                                   ret, error))
-                  : KM_BE_RETRY_OTHER;
-}
-
-static enum km_backend_result
-router_encapsulate(struct km_backend *backend, const Kml__Object *public_key,
-                   const struct km_mech *mech, const Kmw__Mechanism *param, Kml__Metadata *metadata,
-                   Kml__Object *ret, uint8_t **ret_ciphertext, size_t *ret_len,
-                   struct km_error *error)
-{
-    struct km_backend *builtin = as_router(backend)->builtin;
-
-    return builtin->ops->encapsulate(builtin, public_key, mech, param, metadata, ret,
-                                     ret_ciphertext, ret_len, error);
-}
-
-static enum km_backend_result
-router_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
-                   const struct km_mech *mech, const Kmw__Mechanism *param,
-                   const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata, Kml__Object *ret,
-                   struct km_error *error)
-{
-    struct router *r = as_router(backend);
-
-    if (km_seal_is_hsm(&private_key->seal))
-        return refuse_hsm_key(r, "HSM keys do not support decapsulation", error);
-    return r->builtin->ops->decapsulate(r->builtin, private_key, mech, param, ciphertext, metadata,
-                                        ret, error);
-}
-
-static void router_evict(struct km_backend *backend, const Kml__Object *object)
-{
-    struct router *r = as_router(backend);
-    struct km_backend *target = backend_of_object(r, object);
-
-    if (target)
-        target->ops->evict(target, object);
-}
-
-/* PIN verifiers, tickets and request hashes must be equal on servers with and without an HSM. */
-static enum km_backend_result router_mac(struct km_backend *backend, const char *purpose,
-                                         uint32_t generation, const uint8_t *data, size_t len,
-                                         uint8_t ret[32])
-{
-    struct km_backend *builtin = as_router(backend)->builtin;
-
-    return builtin->ops->mac(builtin, purpose, generation, data, len, ret);
-}
-
-static enum km_backend_result router_probe(struct km_backend *backend)
-{
-    struct km_backend *builtin = as_router(backend)->builtin;
-
-    return builtin->ops->probe(builtin);
+    return km_backend_call(r->builtin, request, ret_objects, ret_data, error);
 }
 
 static void router_close(struct km_backend *backend)
@@ -267,20 +109,7 @@ static const struct km_backend_ops router_ops = {
     /* The built-in mechanisms apply to every token, because readable keys belong to the built-in
      * back end even on a token that uses an HSM. */
     .mechanism_info = km_software_mechanism_info,
-    .generate = router_generate,
-    .import = router_import,
-    .reseal = router_reseal,
-    .reveal = router_reveal,
-    .use = router_use,
-    .derive = router_derive,
-    .wrap = router_wrap,
-    .unwrap = router_unwrap,
-    .encapsulate = router_encapsulate,
-    .decapsulate = router_decapsulate,
-    .evict = router_evict,
-    .mac = router_mac,
-    .random = km_software_random,
-    .probe = router_probe,
+    .call = router_call,
 };
 
 enum km_err km_router_open(struct km_backend *builtin, struct km_backend *hsm,
@@ -307,7 +136,7 @@ bool km_router_has_hsm(struct km_backend *router)
 {
     struct km_backend *hsm = km_router_hsm(router);
 
-    return hsm && hsm->ops->probe(hsm) == KM_BE_OK;
+    return hsm && km_backend_probe(hsm) == KM_BE_OK;
 }
 
 struct km_backend *km_router_hsm(struct km_backend *router)

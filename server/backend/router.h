@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The back end that the service uses. It forwards each call to the back end that holds the key.
+ * The back end that the service uses. It forwards each request to the back end that holds the key.
  * Keys of class "builtin" work on every server. Keys of class "hsm" work only on servers with a
  * healthy HSM; the others return KM_BE_RETRY_OTHER. The service selects the class of a new key in
  * Metadata.backend.

@@ -60,7 +60,7 @@ unsigned km_job_probe_backend(void *arg)
     struct km_backend *backend = state->env->backend;
 
     km_slowness_begin_check(state->env->service);
-    bool is_up = backend->ops->probe(backend) == KM_BE_OK;
+    bool is_up = km_backend_probe(backend) == KM_BE_OK;
     km_slowness_end_check(state->env->service, PERIOD_MS);
 
     bool was_up = atomic_exchange(&state->env->service->is_backend_up, is_up);

@@ -158,7 +158,7 @@ static enum km_rewrap_step reseal(void *arg, const Kml__Object *old, Kml__Metada
     else if (km_now_ms() >= slice->end_ms)
         return KM_REWRAP_STOP;
 
-    if (backend->ops->reseal(backend, old, metadata, ret, &error) != KM_BE_OK) {
+    if (km_backend_reseal(backend, old, metadata, ret, &error) != KM_BE_OK) {
         KM_LOG_LIMITED(KM_LOG_ERROR,
                        "cannot reseal object %s; the old master key is kept until that succeeds or "
                        "the object is destroyed",

@@ -22,9 +22,8 @@
 enum km_backend_result km_backup_tag_key(struct km_backend *backend, uint32_t generation,
                                          uint8_t ret[KM_BACKUP_TAG_KEY_LEN])
 {
-    KM_TRY(backend->ops->mac(backend, "backup", KM_MAC_FIRST, NULL, 0, ret));
-    return backend->ops->mac(backend, "backup", generation, NULL, 0,
-                             ret + KM_BACKUP_TAG_KEY_LEN / 2);
+    KM_TRY(km_backend_mac(backend, "backup", KM_MAC_FIRST, NULL, 0, ret));
+    return km_backend_mac(backend, "backup", generation, NULL, 0, ret + KM_BACKUP_TAG_KEY_LEN / 2);
 }
 
 enum km_err km_backup_object_tag(const Kml__BackupObject *object,

@@ -107,7 +107,7 @@ static enum km_backend_result try_builtin(struct km_backend *builtin, uint64_t c
 
     if (class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY)
         return km_builtin_check_key(builtin, record, error);
-    return builtin->ops->reveal(builtin, record, &value, error);
+    return km_builtin_unseal(builtin, record, &value, error);
 }
 
 /* An HSM that fails says nothing about the key, so this waits for it. */
@@ -192,7 +192,7 @@ static bool check_record(void *arg, const struct km_object *object)
         print_key("unusable", check->store, object, error.reason);
     }
 
-    backend->ops->evict(backend, &record);
+    km_backend_evict(backend, &record);
     return true;
 }
 

@@ -82,11 +82,11 @@ static void generate_first_pair(void)
     first_public = make_metadata(CKO_PUBLIC_KEY);
     first_private = make_metadata(CKO_PRIVATE_KEY);
 
-    for (int i = 0; i < 2; i++)
-        kml__object__init(&first_objects[i]);
-    require(backend->ops->generate(backend, km_mech(CKM_EC_KEY_PAIR_GEN), first_public,
-                                   first_private, &first_objects[0], &first_objects[1],
-                                   &error) == KM_BE_OK,
+    Kmh__Request request =
+        km_backend_request(KMH__REQUEST__OP__GENERATE, NULL, km_mech(CKM_EC_KEY_PAIR_GEN), NULL);
+    request.metadata = first_private;
+    request.public_metadata = first_public;
+    require(km_backend_call(backend, &request, first_objects, NULL, &error) == KM_BE_OK,
             "cannot generate a key pair");
 }
 
@@ -164,8 +164,8 @@ static void create_pairs(unsigned first, unsigned n)
         }
 
         require(km_message_pack(&public->base, &objects[2 * i].metadata) == KM_OK, "out of memory");
-        require(backend->ops->reseal(backend, &first_objects[1], private, list[2 * i + 1],
-                                     &error) == KM_BE_OK,
+        require(km_backend_reseal(backend, &first_objects[0], private, list[2 * i + 1], &error) ==
+                    KM_BE_OK,
                 "cannot reseal a private key");
         memcpy(private_ids[i], private->id.data, KM_ID_LEN);
         kml__metadata__free_unpacked(public, NULL);

@@ -79,8 +79,6 @@ static void remember_record(const Kml__Object *record)
 void parent_remember(const Kmh__Reply *reply)
 {
     /* The private key of a pair becomes $key.0, and the public key $key.1. */
-    remember_record(reply->public_object);
-    remember_record(reply->object);
     for (size_t i = reply->n_objects; i-- > 0;)
         remember_record(reply->objects[i]);
 

@@ -212,13 +212,13 @@ Kml__Series *__wrap_km_store_series(struct km_store *store, const uint8_t id[KM_
 }
 
 /* PINs, tickets and session objects are all verified through the back end's MAC. */
-static enum km_backend_result failing_mac(struct km_backend *backend, const char *purpose,
-                                          uint32_t generation, const uint8_t *data, size_t len,
-                                          uint8_t ret[32])
+static enum km_backend_result call_or_fail(struct km_backend *backend, const Kmh__Request *request,
+                                           Kml__Object *ret_objects, ProtobufCBinaryData *ret_data,
+                                           struct km_error *error)
 {
-    if (server_has_fault(KMF__STEP__FAULT__BACKEND_ERROR))
+    if (request->op == KMH__REQUEST__OP__MAC && server_has_fault(KMF__STEP__FAULT__BACKEND_ERROR))
         return KM_BE_UNAVAILABLE;
-    return server.builtin_ops->mac(backend, purpose, generation, data, len, ret);
+    return server.builtin_ops->call(backend, request, ret_objects, ret_data, error);
 }
 
 /* --- the server --- */
@@ -274,7 +274,7 @@ void server_start(const Kmf__Script *script)
     assert(km_builtin_open(&master_key, &server.backend) == KM_OK);
     server.builtin_ops = server.backend->ops;
     server.failing_ops = *server.builtin_ops;
-    server.failing_ops.mac = failing_mac;
+    server.failing_ops.call = call_or_fail;
     server.backend->ops = &server.failing_ops;
 
     /* The audit log gets no writer thread: records are formatted and queued, but never written. */

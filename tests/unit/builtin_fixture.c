@@ -6,6 +6,7 @@
 
 #include "common/crypto/mech_param.h"
 #include "common/util/hex.h"
+#include "common/util/try.h"
 #include "server/backend/builtin/builtin.h"
 #include "common/wire/message.h"
 
@@ -44,6 +45,67 @@ Kml__Metadata *metadata_of(const Kml__Object *object)
     return metadata;
 }
 
+enum km_backend_result request_generate(struct km_backend *at, const struct km_mech *mech,
+                                        Kml__Metadata *public_metadata, Kml__Metadata *metadata,
+                                        Kml__Object *ret_public, Kml__Object *ret,
+                                        struct km_error *error)
+{
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__GENERATE, NULL, mech, NULL);
+    Kml__Object made[2];
+
+    request.metadata = metadata;
+    request.public_metadata = public_metadata;
+    KM_TRY(km_backend_call(at, &request, made, NULL, error));
+
+    *ret = made[0];
+    if (public_metadata)
+        *ret_public = made[1];
+    return KM_BE_OK;
+}
+
+enum km_backend_result request_use(struct km_backend *at, const Kml__Object *key,
+                                   const struct km_mech *mech, Kmw__CryptoRequest *use,
+                                   ProtobufCBinaryData *ret, struct km_error *error)
+{
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__USE, key, mech, NULL);
+
+    request.use = use;
+    return km_backend_call(at, &request, NULL, ret, error);
+}
+
+enum km_backend_result request_derive(struct km_backend *at, const Kmh__Request *derivation,
+                                      Kml__Metadata *metadata, Kml__Object *ret,
+                                      struct km_error *error)
+{
+    Kmh__Request request = *derivation;
+
+    request.metadata = metadata;
+    return km_backend_call(at, &request, ret, NULL, error);
+}
+
+enum km_backend_result request_wrap(struct km_backend *at, const Kml__Object *with,
+                                    const Kml__Object *key, const struct km_mech *mech,
+                                    const Kmw__Mechanism *param, ProtobufCBinaryData *ret,
+                                    struct km_error *error)
+{
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__WRAP, with, mech, param);
+
+    request.other = (Kml__Object *)key;
+    return km_backend_call(at, &request, NULL, ret, error);
+}
+
+enum km_backend_result request_unwrap(struct km_backend *at, const Kml__Object *with,
+                                      const struct km_mech *mech, const Kmw__Mechanism *param,
+                                      const ProtobufCBinaryData *wrapped, Kml__Metadata *metadata,
+                                      Kml__Object *ret, struct km_error *error)
+{
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__UNWRAP, with, mech, param);
+
+    request.data = *wrapped;
+    request.metadata = metadata;
+    return km_backend_call(at, &request, ret, NULL, error);
+}
+
 void make_pair(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kml__Object *public,
                Kml__Object *private)
 {
@@ -55,8 +117,8 @@ void make_pair(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kml__Obje
     assert_int_equal(generate(TMPL(A_STR(CKA_LABEL, "key"), A_BOOL(CKA_TOKEN, 1)), type,
                               CKO_PRIVATE_KEY, &metadata),
                      CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata,
-                                            public, private, &error),
+    assert_int_equal(request_generate(backend, km_mech(type), public_metadata, metadata, public,
+                                      private, &error),
                      KM_BE_OK);
     kml__metadata__free_unpacked(public_metadata, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
@@ -86,7 +148,7 @@ CK_RV import(Kmw__Template *t, Kml__Object *ret)
     if (rv != CKR_OK)
         return rv;
 
-    result = backend->ops->import(backend, metadata, secrets, n, ret, &error);
+    result = km_backend_import(backend, metadata, secrets, n, ret, &error);
     rv = error.rv;
     assert_true(result == (rv == CKR_OK ? KM_BE_OK : KM_BE_ARG));
     km_secret_attrs_free(secrets, n);
@@ -98,6 +160,7 @@ CK_RV use_key(const Kml__Object *object, struct call *c)
 {
     struct km_error error = {0};
     Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
+    ProtobufCBinaryData out = {0, NULL};
     enum km_backend_result result;
     CK_RV rv;
 
@@ -120,8 +183,9 @@ CK_RV use_key(const Kml__Object *object, struct call *c)
     if (rv != CKR_OK)
         return rv;
 
-    result =
-        backend->ops->use(backend, object, km_mech(c->type), &use, &c->out, &c->out_len, &error);
+    result = request_use(backend, object, km_mech(c->type), &use, &out, &error);
+    c->out = out.data;
+    c->out_len = out.len;
     rv = error.rv;
     if (result == KM_BE_BAD_RECORD)
         return CKR_DEVICE_ERROR;

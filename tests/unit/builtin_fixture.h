@@ -43,6 +43,27 @@ void object_free(Kml__Object *object);
 /* Unpacks the metadata of a record. The caller frees it. */
 Kml__Metadata *metadata_of(const Kml__Object *object);
 
+/* Each of these builds one request and returns the result of km_backend_call on `at`. A secret key
+ * has no `public_metadata` and no `ret_public`. `derivation` lacks only its metadata. */
+enum km_backend_result request_generate(struct km_backend *at, const struct km_mech *mech,
+                                        Kml__Metadata *public_metadata, Kml__Metadata *metadata,
+                                        Kml__Object *ret_public, Kml__Object *ret,
+                                        struct km_error *error);
+enum km_backend_result request_use(struct km_backend *at, const Kml__Object *key,
+                                   const struct km_mech *mech, Kmw__CryptoRequest *use,
+                                   ProtobufCBinaryData *ret, struct km_error *error);
+enum km_backend_result request_derive(struct km_backend *at, const Kmh__Request *derivation,
+                                      Kml__Metadata *metadata, Kml__Object *ret,
+                                      struct km_error *error);
+enum km_backend_result request_wrap(struct km_backend *at, const Kml__Object *with,
+                                    const Kml__Object *key, const struct km_mech *mech,
+                                    const Kmw__Mechanism *param, ProtobufCBinaryData *ret,
+                                    struct km_error *error);
+enum km_backend_result request_unwrap(struct km_backend *at, const Kml__Object *with,
+                                      const struct km_mech *mech, const Kmw__Mechanism *param,
+                                      const ProtobufCBinaryData *wrapped, Kml__Metadata *metadata,
+                                      Kml__Object *ret, struct km_error *error);
+
 /* Generates a key pair and frees the template. The private key is a token object. */
 void make_pair(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kml__Object *public,
                Kml__Object *private);

@@ -47,14 +47,15 @@ enum km_backend_result hsm_sign(struct km_backend *backend, const Kml__Object *k
 {
     static Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
     Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
-    uint8_t *out = NULL;
-    size_t len = 0;
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__USE, key, km_mech(type), NULL);
+    ProtobufCBinaryData out = {0, NULL};
     enum km_backend_result result;
 
     use.mechanism = &mechanism;
     use.data = (ProtobufCBinaryData){32, (uint8_t *)(uintptr_t)"01234567890123456789012345678901"};
-    result = backend->ops->use(backend, key, km_mech(type), &use, &out, &len, error);
-    free(out);
+    request.use = &use;
+    result = km_backend_call(backend, &request, NULL, &out, error);
+    free(out.data);
     return result;
 }
 

@@ -27,6 +27,8 @@ struct km_store *fixture_store;
 char fixture_dir[64];
 atomic_int fixture_n_evicted;
 atomic_bool fixture_is_out_of_memory;
+atomic_bool fixture_fails_macs;
+atomic_int fixture_n_key_requests;
 
 static struct {
     pthread_t thread;
@@ -44,19 +46,24 @@ static struct {
 static const struct km_backend_ops *builtin;
 static struct km_backend_ops counting;
 
-static void count_evict(struct km_backend *backend, const Kml__Object *object)
+static enum km_backend_result count_call(struct km_backend *backend, const Kmh__Request *request,
+                                         Kml__Object *ret_objects, ProtobufCBinaryData *ret_data,
+                                         struct km_error *error)
 {
-    builtin->evict(backend, object);
-    atomic_fetch_add(&fixture_n_evicted, 1);
-}
+    Kmh__Request__Op op = request->op;
 
-static enum km_backend_result import(struct km_backend *backend, Kml__Metadata *metadata,
-                                     Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
-                                     struct km_error *error)
-{
-    return atomic_load(&fixture_is_out_of_memory)
-               ? KM_BE_NO_MEMORY
-               : builtin->import(backend, metadata, secrets, n, ret, error);
+    if (op != KMH__REQUEST__OP__MAC && op != KMH__REQUEST__OP__STATUS &&
+        op != KMH__REQUEST__OP__FORGET)
+        atomic_fetch_add(&fixture_n_key_requests, 1);
+    if (op == KMH__REQUEST__OP__IMPORT && atomic_load(&fixture_is_out_of_memory))
+        return KM_BE_NO_MEMORY;
+    if (op == KMH__REQUEST__OP__MAC && atomic_load(&fixture_fails_macs))
+        return KM_BE_UNAVAILABLE;
+
+    enum km_backend_result result = builtin->call(backend, request, ret_objects, ret_data, error);
+    if (op == KMH__REQUEST__OP__FORGET)
+        atomic_fetch_add(&fixture_n_evicted, 1);
+    return result;
 }
 
 /* --- a peer link that discards all messages --- */
@@ -139,17 +146,6 @@ static void *run(void *arg)
     return NULL;
 }
 
-void fixture_set_backend_ops(const struct km_backend_ops *ops)
-{
-    const uint8_t *from = (const uint8_t *)ops;
-    uint8_t *to = (uint8_t *)&counting;
-
-    /* Writing an unchanged pointer would race with the job that reads it. */
-    for (size_t i = 0; i < sizeof(counting); i++)
-        if (to[i] != from[i])
-            to[i] = from[i];
-}
-
 int fixture_setup(void **state)
 {
     struct km_secret master = KM_SECRET_EMPTY;
@@ -176,8 +172,7 @@ int fixture_setup(void **state)
     assert_int_equal(km_builtin_open(&master, &fixture.backend), KM_OK);
     builtin = fixture.backend->ops;
     counting = *builtin;
-    counting.evict = count_evict;
-    counting.import = import;
+    counting.call = count_call;
     fixture.backend->ops = &counting;
     snprintf(dir, sizeof(dir), "%s/audit", fixture_dir);
     assert_int_equal(km_audit_open(dir, 1, KM_AUDIT_BATCHED, &fixture.audit, &error), KM_OK);

@@ -24,12 +24,10 @@
 extern struct km_service *fixture_service;
 extern struct km_store *fixture_store;
 extern char fixture_dir[64];
-extern atomic_int fixture_n_evicted;         /* calls of the back end's evict function */
+extern atomic_int fixture_n_evicted;         /* FORGET requests to the back end */
 extern atomic_bool fixture_is_out_of_memory; /* makes the back end's imports fail */
-
-/* Replaces the back end's functions between two requests. The jobs keep calling `probe` and
- * `evict`, so those must stay the same. */
-void fixture_set_backend_ops(const struct km_backend_ops *ops);
+extern atomic_bool fixture_fails_macs;       /* makes its MACs fail */
+extern atomic_int fixture_n_key_requests;    /* all of its requests but MAC, STATUS and FORGET */
 
 /* A peer link that discards all messages. */
 extern struct km_link fixture_link;

@@ -52,8 +52,8 @@ static void generate_pair(CK_MECHANISM_TYPE type, Kmw__Template *template, Kml__
 
     assert_int_equal(generate(template, type, CKO_PUBLIC_KEY, &public_metadata), CKR_OK);
     assert_int_equal(generate(TMPL(ALL_USES), type, CKO_PRIVATE_KEY, &metadata), CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata,
-                                            ret_public, ret, &error),
+    assert_int_equal(request_generate(backend, km_mech(type), public_metadata, metadata, ret_public,
+                                      ret, &error),
                      KM_BE_OK);
 
     kml__metadata__free_unpacked(public_metadata, NULL);
@@ -166,8 +166,8 @@ static struct km_error unwrap(CK_MECHANISM_TYPE type, ProtobufCBinaryData wrappe
     enum km_backend_result result;
 
     assert_int_equal(new_metadata(template, KM_PHASE_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
-    result = backend->ops->unwrap(backend, key_for(mech), mech, &param, &wrapped, metadata, &object,
-                                  &outcome);
+    result =
+        request_unwrap(backend, key_for(mech), mech, &param, &wrapped, metadata, &object, &outcome);
     assert_harmless(result, mech, wrapped.len);
     if (result == KM_BE_OK && metadata->key_type == CKK_RSA)
         assert_harmless(hsm_sign(backend, &object, CKM_RSA_PKCS, &(struct km_error){0}), mech,
@@ -202,17 +202,17 @@ static CK_RV unwrap_value(ProtobufCBinaryData value, Kmw__Template *template)
     return unwrap_plaintext(CKM_AES_KEY_WRAP_KWP, CKM_AES_KEY_WRAP_KWP, value, template).rv;
 }
 
-static struct km_error derive(const struct km_derivation *derivation, CK_ULONG len)
+static struct km_error derive(const Kmh__Request *derivation, CK_ULONG len)
 {
     Kml__Object object = KML__OBJECT__INIT;
     Kml__Metadata *metadata = NULL;
     struct km_error error = {0};
 
     assert_int_equal(new_metadata(TMPL(SECRET(CKK_GENERIC_SECRET), A_ULONG(CKA_VALUE_LEN, len)),
-                                  KM_PHASE_DERIVE, derivation->mech->type, CKO_SECRET_KEY,
-                                  &metadata, NULL, NULL),
+                                  KM_PHASE_DERIVE, derivation->mechanism, CKO_SECRET_KEY, &metadata,
+                                  NULL, NULL),
                      CKR_OK);
-    (void)backend->ops->derive(backend, derivation, &metadata, 1, &object, &error);
+    (void)request_derive(backend, derivation, metadata, &object, &error);
 
     kml__metadata__free_unpacked(metadata, NULL);
     object_free(&object);
@@ -238,17 +238,15 @@ static void use_with_every_length(const struct km_mech *mech,
     use.mechanism = &param;
 
     for (size_t i = 0; i < COUNT(lengths); i++) {
-        uint8_t *out = NULL;
-        size_t out_len;
+        ProtobufCBinaryData out = {0, NULL};
         struct km_error error = {0};
 
         use.data = BYTES(filler, lengths[i]);
         if (operation == VERIFY)
             use.signature = use.data;
-        assert_harmless(
-            backend->ops->use(backend, key_for(mech), mech, &use, &out, &out_len, &error), mech,
-            lengths[i]);
-        free(out);
+        assert_harmless(request_use(backend, key_for(mech), mech, &use, &out, &error), mech,
+                        lengths[i]);
+        free(out.data);
     }
 }
 
@@ -410,9 +408,7 @@ static void wrap_by_every_mechanism(const Kml__Object *key, size_t len)
         if (km_mech_check_param(mech, CKF_WRAP, &param, NULL) != CKR_OK)
             continue;
 
-        assert_harmless(
-            backend->ops->wrap(backend, with, key, mech, &param, &out.data, &out.len, &error), mech,
-            len);
+        assert_harmless(request_wrap(backend, with, key, mech, &param, &out, &error), mech, len);
         free(out.data);
     }
 }
@@ -420,8 +416,8 @@ static void wrap_by_every_mechanism(const Kml__Object *key, size_t len)
 static void wrapping_and_deriving_any_length_is_harmless(void **state)
 {
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
-    struct km_derivation derivation = {
-        .base = &aes, .mech = km_mech(CKM_AES_ECB_ENCRYPT_DATA), .param = &param};
+    Kmh__Request derivation = km_backend_request(KMH__REQUEST__OP__DERIVE, &aes,
+                                                 km_mech(CKM_AES_ECB_ENCRYPT_DATA), &param);
 
     (void)state;
 
@@ -507,8 +503,8 @@ static void ecdh_refuses_a_point_off_the_curve(void **state)
 {
     Kml__Metadata *peer = metadata_of(&ec_public);
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
-    struct km_derivation derivation = {
-        .base = &ec, .mech = km_mech(CKM_ECDH1_DERIVE), .param = &param};
+    Kmh__Request derivation =
+        km_backend_request(KMH__REQUEST__OP__DERIVE, &ec, km_mech(CKM_ECDH1_DERIVE), &param);
 
     (void)state;
 
@@ -533,8 +529,8 @@ static void secret_id_by(enum route route, ProtobufCBinaryData input, Kmw__Templ
 {
     const struct km_mech *kwp = km_mech(CKM_AES_KEY_WRAP_KWP);
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
-    struct km_derivation derivation = {
-        .base = &aes, .mech = km_mech(CKM_AES_ECB_ENCRYPT_DATA), .param = &param};
+    Kmh__Request derivation = km_backend_request(KMH__REQUEST__OP__DERIVE, &aes,
+                                                 km_mech(CKM_AES_ECB_ENCRYPT_DATA), &param);
     Kml__Object old = KML__OBJECT__INIT;
     Kml__Object key = KML__OBJECT__INIT;
     Kml__Metadata *metadata = NULL;
@@ -542,21 +538,18 @@ static void secret_id_by(enum route route, ProtobufCBinaryData input, Kmw__Templ
 
     assert_int_equal(new_metadata(template, KM_PHASE_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
     if (route == BY_RESEAL) /* start with a key that has no secret_id */
-        assert_int_equal(
-            backend->ops->unwrap(backend, &aes, kwp, &param, &input, metadata, &old, &error),
-            KM_BE_OK);
+        assert_int_equal(request_unwrap(backend, &aes, kwp, &param, &input, metadata, &old, &error),
+                         KM_BE_OK);
 
     assert_int_equal(km_metadata_bytes(&metadata->secret_id, "", KM_SECRET_ID_REQUESTED), KM_OK);
     if (route == BY_RESEAL) {
-        assert_int_equal(backend->ops->reseal(backend, &old, metadata, &key, &error), KM_BE_OK);
+        assert_int_equal(km_backend_reseal(backend, &old, metadata, &key, &error), KM_BE_OK);
     } else if (route == BY_UNWRAP) {
-        assert_int_equal(
-            backend->ops->unwrap(backend, &aes, kwp, &param, &input, metadata, &key, &error),
-            KM_BE_OK);
+        assert_int_equal(request_unwrap(backend, &aes, kwp, &param, &input, metadata, &key, &error),
+                         KM_BE_OK);
     } else {
         param.shared_data = input;
-        assert_int_equal(backend->ops->derive(backend, &derivation, &metadata, 1, &key, &error),
-                         KM_BE_OK);
+        assert_int_equal(request_derive(backend, &derivation, metadata, &key, &error), KM_BE_OK);
     }
 
     kml__metadata__free_unpacked(metadata, NULL);
@@ -616,13 +609,12 @@ static void the_fingerprint_depends_on_the_secret_alone(void **state)
 static void a_stray_key_does_not_truncate_a_concatenation(void **state)
 {
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
-    struct km_derivation derivation = {.base = &aes,
-                                       .other = &aes,
-                                       .mech = km_mech(CKM_CONCATENATE_DATA_AND_BASE),
-                                       .param = &param};
+    Kmh__Request derivation = km_backend_request(KMH__REQUEST__OP__DERIVE, &aes,
+                                                 km_mech(CKM_CONCATENATE_DATA_AND_BASE), &param);
 
     (void)state;
 
+    derivation.other = &aes;
     param.shared_data = BYTES(filler, 63);
     assert_int_equal(derive(&derivation, 63 + 32).rv, CKR_OK);
     assert_int_equal(derive(&derivation, 63 + 32 + 1).rv, CKR_KEY_SIZE_RANGE);

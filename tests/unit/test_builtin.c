@@ -4,7 +4,9 @@
  */
 #include "tests/unit/builtin_fixture.h"
 
+#include "common/util/array.h"
 #include "server/backend/builtin/builtin.h"
+#include "server/backend/process/messages.h"
 
 #include <pthread.h>
 #include <stdio.h>
@@ -78,7 +80,7 @@ static void new_metadata_requires_a_new_seal(void **state)
     metadata = metadata_of(&old);
     assert_int_equal(km_template_set(metadata, t, false, &next, &refusal), CKR_OK);
     assert_int_equal(next->version, 2);
-    assert_int_equal(backend->ops->reseal(backend, &old, next, &new, &error), KM_BE_OK);
+    assert_int_equal(km_backend_reseal(backend, &old, next, &new, &error), KM_BE_OK);
     assert_int_equal(use_key(&new, &c), CKR_OK);
     assert_true(openssl_verifies(&public, "SHA256", "m", c.out, c.out_len, -1));
     free(c.out);
@@ -87,8 +89,8 @@ static void new_metadata_requires_a_new_seal(void **state)
     assert_int_equal(use_key(&mixed, &c), CKR_DEVICE_ERROR);
     old.seal.data[40] ^= 1;
     object_free(&new);
-    assert_int_equal(backend->ops->reseal(backend, &old, next, &new, &error), KM_BE_BAD_RECORD);
-    backend->ops->evict(backend, &old);
+    assert_int_equal(km_backend_reseal(backend, &old, next, &new, &error), KM_BE_BAD_RECORD);
+    km_backend_evict(backend, &old);
     kmw__template__free_unpacked(t, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
     kml__metadata__free_unpacked(next, NULL);
@@ -106,39 +108,38 @@ static void macs_depend_on_purpose_data_and_master_key(void **state)
 
     (void)state;
 
-    assert_int_equal(
-        backend->ops->mac(backend, "pin", KM_MAC_CURRENT, (const uint8_t *)"1234", 4, a), KM_BE_OK);
-    assert_int_equal(same->ops->mac(same, "pin", KM_MAC_CURRENT, (const uint8_t *)"1234", 4, b),
+    assert_int_equal(km_backend_mac(backend, "pin", KM_MAC_CURRENT, (const uint8_t *)"1234", 4, a),
+                     KM_BE_OK);
+    assert_int_equal(km_backend_mac(same, "pin", KM_MAC_CURRENT, (const uint8_t *)"1234", 4, b),
                      KM_BE_OK);
     assert_memory_equal(a, b, 32);
     assert_int_equal(
-        backend->ops->mac(backend, "ticket", KM_MAC_CURRENT, (const uint8_t *)"1234", 4, b),
-        KM_BE_OK);
+        km_backend_mac(backend, "ticket", KM_MAC_CURRENT, (const uint8_t *)"1234", 4, b), KM_BE_OK);
     assert_memory_not_equal(a, b, 32);
-    assert_int_equal(
-        backend->ops->mac(backend, "pin", KM_MAC_CURRENT, (const uint8_t *)"1235", 4, b), KM_BE_OK);
+    assert_int_equal(km_backend_mac(backend, "pin", KM_MAC_CURRENT, (const uint8_t *)"1235", 4, b),
+                     KM_BE_OK);
     assert_memory_not_equal(a, b, 32);
 
     /* A reused context retains nothing of the previous message. */
-    assert_int_equal(
-        backend->ops->mac(backend, "pin", KM_MAC_CURRENT, (const uint8_t *)"1234", 4, b), KM_BE_OK);
+    assert_int_equal(km_backend_mac(backend, "pin", KM_MAC_CURRENT, (const uint8_t *)"1234", 4, b),
+                     KM_BE_OK);
     assert_memory_equal(a, b, 32);
-    assert_int_equal(other->ops->mac(other, "pin", KM_MAC_CURRENT, (const uint8_t *)"1234", 4, b),
+    assert_int_equal(km_backend_mac(other, "pin", KM_MAC_CURRENT, (const uint8_t *)"1234", 4, b),
                      KM_BE_OK);
     assert_memory_not_equal(a, b, 32);
 
     /* More purposes than the keyring caches. */
     for (int i = 0; i < 20; i++) {
         snprintf(purpose, sizeof(purpose), "p%d", i);
-        assert_int_equal(backend->ops->mac(backend, purpose, KM_MAC_CURRENT, NULL, 0, a), KM_BE_OK);
-        assert_int_equal(same->ops->mac(same, purpose, KM_MAC_CURRENT, NULL, 0, b), KM_BE_OK);
+        assert_int_equal(km_backend_mac(backend, purpose, KM_MAC_CURRENT, NULL, 0, a), KM_BE_OK);
+        assert_int_equal(km_backend_mac(same, purpose, KM_MAC_CURRENT, NULL, 0, b), KM_BE_OK);
         assert_memory_equal(a, b, 32);
     }
 
-    assert_int_equal(backend->ops->random(backend, a, 32), KM_BE_OK);
-    assert_int_equal(backend->ops->random(backend, b, 32), KM_BE_OK);
+    assert_int_equal(km_software_random(a, 32), KM_BE_OK);
+    assert_int_equal(km_software_random(b, 32), KM_BE_OK);
     assert_memory_not_equal(a, b, 32);
-    assert_int_equal(backend->ops->probe(backend), KM_BE_OK);
+    assert_int_equal(km_backend_probe(backend), KM_BE_OK);
     same->ops->close(same);
     other->ops->close(other);
 }
@@ -154,7 +155,7 @@ static void *sign_many(void *arg)
         assert_int_equal(use_key(object, &c), CKR_OK);
         free(c.out);
         if (i % 50 == 0)
-            backend->ops->evict(backend, object);
+            km_backend_evict(backend, object);
     }
 
     return NULL;
@@ -321,11 +322,53 @@ static void cached_keys_give_up_their_locked_memory(void **state)
         object_free(&keys[i]);
 }
 
+static void a_child_must_reply_with_the_requested_records(void **state)
+{
+    Kml__Object public = KML__OBJECT__INIT;
+    Kml__Object private = KML__OBJECT__INIT;
+    Kml__Object garbage = {.metadata = TEXT("\xff")};
+    Kml__Object taken[2];
+    struct {
+        Kml__Object *objects[3];
+        size_t n;
+        bool is_accepted;
+    } replies[] = {
+        {{NULL}, 0, false},
+        {{&private}, 1, false},
+        {{&public, &private}, 2, false},
+        {{&private, &garbage}, 2, false},
+        {{&private, &public, &public}, 3, false},
+        {{&private, &public}, 2, true},
+    };
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__GENERATE, NULL, NULL, NULL);
+    Kmh__Reply reply = KMH__REPLY__INIT;
+
+    (void)state;
+    make_ec(P256_OID, 10, &public, &private);
+    request.metadata = metadata_of(&private);
+    request.public_metadata = metadata_of(&public);
+
+    for (size_t i = 0; i < KM_COUNT(replies); i++) {
+        reply.objects = replies[i].objects;
+        reply.n_objects = replies[i].n;
+        assert_int_equal(km_child_reply_take_objects(&reply, &request, taken),
+                         replies[i].is_accepted);
+    }
+
+    assert_null(private.seal.data);
+    assert_true(taken[0].seal.len > 0 && taken[1].seal.len == 0);
+    object_free(&taken[0]);
+    object_free(&taken[1]);
+    kml__metadata__free_unpacked(request.metadata, NULL);
+    kml__metadata__free_unpacked(request.public_metadata, NULL);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(any_change_to_metadata_or_seal_is_detected),
         cmocka_unit_test(new_metadata_requires_a_new_seal),
+        cmocka_unit_test(a_child_must_reply_with_the_requested_records),
         cmocka_unit_test(macs_depend_on_purpose_data_and_master_key),
         cmocka_unit_test(cached_keys_give_up_their_locked_memory),
         cmocka_unit_test(one_key_signs_on_many_threads),

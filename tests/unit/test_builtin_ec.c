@@ -64,7 +64,7 @@ static void ec_keys_are_imported_and_revealed(void **state)
     assert_int_equal(use_key(&object, &c), CKR_OK);
     assert_true(openssl_verifies(&object, "SHA256", "m", c.out, c.out_len, -1));
     free(c.out);
-    assert_int_equal(backend->ops->reveal(backend, &object, &secret, &error), KM_BE_OK);
+    assert_int_equal(km_backend_reveal(backend, &object, &secret, &error), KM_BE_OK);
     revealed = kmw__template__unpack(NULL, secret.len, secret.data);
     assert_int_equal(revealed->n_attrs, 1);
     assert_int_equal(revealed->attrs[0]->value.len, 32);

@@ -73,7 +73,7 @@ static Kmw__Template *reveal(const Kml__Object *object)
     struct km_secret secret = KM_SECRET_EMPTY;
     Kmw__Template *t;
 
-    assert_int_equal(backend->ops->reveal(backend, object, &secret, &error), KM_BE_OK);
+    assert_int_equal(km_backend_reveal(backend, object, &secret, &error), KM_BE_OK);
     t = kmw__template__unpack(NULL, secret.len, secret.data);
     assert_non_null(t);
     km_secret_free(&secret);

@@ -263,7 +263,7 @@ static void rsa_keys_are_imported_with_and_without_primes(void **state)
     assert_int_equal(use_key(&without, &c), CKR_OK);
     assert_true(openssl_verifies(&with, "SHA256", "m", c.out, c.out_len, -1));
     free(c.out);
-    assert_int_equal(backend->ops->reveal(backend, &without, &secret, &error), KM_BE_OK);
+    assert_int_equal(km_backend_reveal(backend, &without, &secret, &error), KM_BE_OK);
     revealed = kmw__template__unpack(NULL, secret.len, secret.data);
     assert_non_null(revealed);
     assert_int_equal(revealed->n_attrs, 6);

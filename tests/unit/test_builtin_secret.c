@@ -279,9 +279,9 @@ static void secret_keys_are_generated_with_their_check_value(void **state)
     assert_int_equal(
         generate(TMPL(A_ULONG(CKA_VALUE_LEN, 32)), CKM_AES_KEY_GEN, CKO_SECRET_KEY, &metadata),
         CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(CKM_AES_KEY_GEN), NULL, metadata, NULL,
-                                            &object, &error),
-                     KM_BE_OK);
+    assert_int_equal(
+        request_generate(backend, km_mech(CKM_AES_KEY_GEN), NULL, metadata, NULL, &object, &error),
+        KM_BE_OK);
     kml__metadata__free_unpacked(metadata, NULL);
     assert_int_equal(use_key(&object, &c), CKR_OK);
     generated = metadata_of(&object);
@@ -289,7 +289,7 @@ static void secret_keys_are_generated_with_their_check_value(void **state)
     assert_int_equal(km_metadata_find(generated, CKA_CHECK_VALUE)->value.len, 3);
     assert_memory_equal(km_metadata_find(generated, CKA_CHECK_VALUE)->value.data, c.out, 3);
     free(c.out);
-    assert_int_equal(backend->ops->reveal(backend, &object, &secret, &error), KM_BE_OK);
+    assert_int_equal(km_backend_reveal(backend, &object, &secret, &error), KM_BE_OK);
     assert_true(secret.len > 32);
     km_secret_free(&secret);
     kml__metadata__free_unpacked(generated, NULL);

@@ -257,10 +257,17 @@ static void records_are_rewrapped_and_the_old_set_is_retired(void **state)
 static size_t count_transport_keys(const struct hsm *hsm)
 {
     struct km_backend *opened = hsm_open(hsm, NULL);
-    Kmw__HsmListReply *page = NULL;
+    Kmh__Request list = km_backend_request(KMH__REQUEST__OP__LIST, NULL, NULL, NULL);
+    Kmw__HsmObject cursor = KMW__HSM_OBJECT__INIT;
+    ProtobufCBinaryData packed = {0, NULL};
     size_t n = 0;
 
-    assert_int_equal(km_hsm_list(opened, 0, NULL, &page, &error), KM_BE_OK);
+    list.token_object = &cursor;
+    assert_int_equal(km_backend_call(opened, &list, NULL, &packed, &error), KM_BE_OK);
+
+    Kmw__HsmListReply *page = kmw__hsm_list_reply__unpack(NULL, packed.len, packed.data);
+    assert_non_null(page);
+    free(packed.data);
     for (size_t i = 0; i < page->n_objects; i++)
         n += km_creator_of(hsm->conf.cluster, page->objects[i], NULL) == KM_CREATOR_TRANSPORT;
 

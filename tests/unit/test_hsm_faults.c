@@ -105,7 +105,7 @@ static void a_removed_hsm_is_unavailable_until_it_returns(void **state)
         assert_int_equal(sign(backend, &private), KM_BE_OK);
         move_token(true);
         hsm_wait(backend, KM_HSM_UNAVAILABLE);
-        assert_int_equal(backend->ops->probe(backend), KM_BE_UNAVAILABLE);
+        assert_int_equal(km_backend_probe(backend), KM_BE_UNAVAILABLE);
         assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &error), KM_BE_UNAVAILABLE);
         assert_true(error.reason[0] != '\0');
         wait_for_restart();
@@ -150,8 +150,8 @@ static enum km_backend_result try_pair(struct km_error *error)
     assert_int_equal(
         generate(TMPL(A_BOOL(CKA_TOKEN, 1)), CKM_EC_KEY_PAIR_GEN, CKO_PRIVATE_KEY, &metadata),
         CKR_OK);
-    result = backend->ops->generate(backend, km_mech(CKM_EC_KEY_PAIR_GEN), public_metadata,
-                                    metadata, &public, &private, error);
+    result = request_generate(backend, km_mech(CKM_EC_KEY_PAIR_GEN), public_metadata, metadata,
+                              &public, &private, error);
     kml__metadata__free_unpacked(public_metadata, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
     object_free(&public);
@@ -187,7 +187,7 @@ static void a_locked_or_read_only_hsm_is_unavailable(void **state)
         set_flags(cases[i].flag);
         hsm_wait(backend, KM_HSM_UNAVAILABLE);
         wait_for_restart(); /* a new process sees the flag too */
-        assert_int_equal(backend->ops->probe(backend), KM_BE_UNAVAILABLE);
+        assert_int_equal(km_backend_probe(backend), KM_BE_UNAVAILABLE);
 
         struct km_hsm_status status;
         km_hsm_status(backend, &status);
@@ -325,7 +325,7 @@ static void a_rejected_pin_is_not_retried(void **state)
     assert_int_equal(status.restarts, 1);
     assert_non_null(strstr(status.reason, "PIN"));
     assert_null(strstr(status.reason, "00000000"));
-    assert_int_equal(b->ops->probe(b), KM_BE_UNAVAILABLE);
+    assert_int_equal(km_backend_probe(b), KM_BE_UNAVAILABLE);
     b->ops->close(b);
 
     b = open_bad("abort-login", "");
@@ -364,8 +364,8 @@ static enum km_backend_result unwrap_example(const Kml__Object *kek)
     struct km_error error = {0};
 
     assert_int_equal(new_metadata(t, KM_PHASE_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
-    enum km_backend_result result = backend->ops->unwrap(backend, kek, km_mech(CKM_AES_KEY_WRAP),
-                                                         &none, &wrapped, metadata, &key, &error);
+    enum km_backend_result result = request_unwrap(backend, kek, km_mech(CKM_AES_KEY_WRAP), &none,
+                                                   &wrapped, metadata, &key, &error);
 
     kml__metadata__free_unpacked(metadata, NULL);
     object_free(&key);

@@ -39,9 +39,9 @@ static void make_aes(void)
         generate(TMPL(A_ULONG(CKA_VALUE_LEN, 32), A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_ENCRYPT, 1)),
                  CKM_AES_KEY_GEN, CKO_SECRET_KEY, &metadata),
         CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(CKM_AES_KEY_GEN), NULL, metadata, NULL,
-                                            &object, &error),
-                     KM_BE_OK);
+    assert_int_equal(
+        request_generate(backend, km_mech(CKM_AES_KEY_GEN), NULL, metadata, NULL, &object, &error),
+        KM_BE_OK);
     kml__metadata__free_unpacked(metadata, NULL);
     object_free(&object);
 }

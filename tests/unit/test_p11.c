@@ -227,12 +227,12 @@ static void changed_metadata_needs_a_new_tag(void **state)
     make_ec(P256_OID, 10, &public, &old);
     metadata = metadata_of(&old);
     assert_int_equal(km_template_set(metadata, t, false, &next, &refusal), CKR_OK);
-    assert_int_equal(backend->ops->reseal(backend, &old, next, &new, &error), KM_BE_OK);
+    assert_int_equal(km_backend_reseal(backend, &old, next, &new, &error), KM_BE_OK);
     check_signature(&public, &new, CKM_ECDSA_SHA256, 0, 0, -1);
     mixed = old;
     mixed.metadata = new.metadata;
     assert_int_equal(hsm_sign(backend, &mixed, CKM_ECDSA, &error), KM_BE_BAD_RECORD);
-    backend->ops->evict(backend, &old);
+    km_backend_evict(backend, &old);
     kmw__template__free_unpacked(t, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
     kml__metadata__free_unpacked(next, NULL);
@@ -259,7 +259,7 @@ static void equal_secrets_have_the_same_secret_id(void **state)
         metadata = metadata_of(&old);
         assert_int_equal(km_metadata_bytes(&metadata->secret_id, "", KM_SECRET_ID_REQUESTED),
                          KM_OK);
-        assert_int_equal(backend->ops->reseal(backend, &old, metadata, &new, &error), KM_BE_OK);
+        assert_int_equal(km_backend_reseal(backend, &old, metadata, &new, &error), KM_BE_OK);
         struct km_fingerprint fingerprint =
             km_fingerprint_of(CKO_SECRET_KEY, new.metadata.data, new.metadata.len);
         assert_int_equal(fingerprint.len, KM_SECRET_ID_LEN);
@@ -282,8 +282,8 @@ static void make_pair_for(CK_MECHANISM_TYPE type, Kmw__Template *public_template
 
     assert_int_equal(generate(public_template, type, CKO_PUBLIC_KEY, &public_metadata), CKR_OK);
     assert_int_equal(generate(t, type, CKO_PRIVATE_KEY, &metadata), CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata,
-                                            public, private, &error),
+    assert_int_equal(request_generate(backend, km_mech(type), public_metadata, metadata, public,
+                                      private, &error),
                      KM_BE_OK);
     kml__metadata__free_unpacked(public_metadata, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
@@ -300,7 +300,8 @@ static void compare_ecdh(CK_EC_KDF_TYPE kdf)
     Kml__Object kept = KML__OBJECT__INIT;
     Kml__Object theirs = KML__OBJECT__INIT;
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
-    struct km_derivation d = {.mech = km_mech(CKM_ECDH1_DERIVE), .param = &param};
+    Kmh__Request d =
+        km_backend_request(KMH__REQUEST__OP__DERIVE, NULL, km_mech(CKM_ECDH1_DERIVE), &param);
     struct km_backend *hsm_backend = backend;
     Kml__Metadata *templates[3] = {NULL};
     Kml__Metadata *point;
@@ -331,20 +332,18 @@ static void compare_ecdh(CK_EC_KDF_TYPE kdf)
 
     point = metadata_of(&peer_public);
     param.public_data = km_metadata_find(point, CKA_EC_POINT)->value;
-    d.base = &private;
-    assert_int_equal(backend->ops->derive(backend, &d, &templates[0], 1, &readable, &error),
-                     KM_BE_OK);
-    assert_int_equal(backend->ops->derive(backend, &d, &templates[1], 1, &kept, &error), KM_BE_OK);
+    d.object = &private;
+    assert_int_equal(request_derive(backend, &d, templates[0], &readable, &error), KM_BE_OK);
+    assert_int_equal(request_derive(backend, &d, templates[1], &kept, &error), KM_BE_OK);
     kml__metadata__free_unpacked(point, NULL);
     point = metadata_of(&public);
     param.public_data = km_metadata_find(point, CKA_EC_POINT)->value;
-    d.base = &peer;
-    assert_int_equal(builtin->ops->derive(builtin, &d, &templates[2], 1, &theirs, &error),
-                     KM_BE_OK);
+    d.object = &peer;
+    assert_int_equal(request_derive(builtin, &d, templates[2], &theirs, &error), KM_BE_OK);
     assert_string_equal(templates[0]->backend, "builtin");
     assert_string_equal(templates[1]->backend, "hsm");
-    assert_int_equal(builtin->ops->reveal(builtin, &readable, &a, &error), KM_BE_OK);
-    assert_int_equal(builtin->ops->reveal(builtin, &theirs, &b, &error), KM_BE_OK);
+    assert_int_equal(km_backend_reveal(builtin, &readable, &a, &error), KM_BE_OK);
+    assert_int_equal(km_backend_reveal(builtin, &theirs, &b, &error), KM_BE_OK);
     assert_int_equal(a.len, b.len);
     assert_memory_equal(a.data, b.data, a.len);
     compare(&theirs, &kept, c);
@@ -404,9 +403,7 @@ static void the_hsm_unwraps_keys_of_the_builtin_back_end(void **state)
                    A_BYTES(CKA_VALUE, kek, 32), A_BOOL(CKA_UNWRAP, 1), A_BOOL(CKA_TOKEN, 1)),
               &there);
     import_at(builtin, TMPL(SECRET(CKK_AES, "fedcba9876543210fedcba98")), &key);
-    assert_int_equal(
-        builtin->ops->wrap(builtin, &here, &key, mech, &none, &wrapped.data, &wrapped.len, &error),
-        KM_BE_OK);
+    assert_int_equal(request_wrap(builtin, &here, &key, mech, &none, &wrapped, &error), KM_BE_OK);
 
     for (int i = 0; i < 2; i++) {
         Kmw__Template *t = TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),
@@ -416,20 +413,20 @@ static void the_hsm_unwraps_keys_of_the_builtin_back_end(void **state)
     }
 
     assert_int_equal(
-        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, templates[0], &kept, &error),
+        request_unwrap(backend, &there, mech, &none, &wrapped, templates[0], &kept, &error),
         KM_BE_OK);
     assert_int_equal(km_metadata_ulong(templates[0], CKA_VALUE_LEN, 0), 24);
     compare(&key, &kept, c);
-    assert_int_equal(backend->ops->unwrap(backend, &there, mech, &none, &wrapped, templates[1],
-                                          &readable, &error),
-                     KM_BE_OK);
+    assert_int_equal(
+        request_unwrap(backend, &there, mech, &none, &wrapped, templates[1], &readable, &error),
+        KM_BE_OK);
     assert_string_equal(templates[1]->backend, "builtin");
-    assert_int_equal(builtin->ops->reveal(builtin, &readable, &value, &error), KM_BE_OK);
+    assert_int_equal(km_backend_reveal(builtin, &readable, &value, &error), KM_BE_OK);
     km_secret_free(&value);
     wrapped.data[9] ^= 1;
     assert_int_equal(km_metadata_set_random_id(templates[0]), KM_OK);
     assert_int_equal(
-        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, templates[0], &taken, &error),
+        request_unwrap(backend, &there, mech, &none, &wrapped, templates[0], &taken, &error),
         KM_BE_ARG);
     assert_int_equal(error.rv, CKR_WRAPPED_KEY_INVALID);
     free(wrapped.data);
@@ -437,16 +434,14 @@ static void the_hsm_unwraps_keys_of_the_builtin_back_end(void **state)
     backend = builtin;
     make_rsa(2048, &public, &rsa);
     backend = hsm_backend;
-    assert_int_equal(
-        builtin->ops->wrap(builtin, &here, &rsa, mech, &none, &wrapped.data, &wrapped.len, &error),
-        KM_BE_OK);
+    assert_int_equal(request_wrap(builtin, &here, &rsa, mech, &none, &wrapped, &error), KM_BE_OK);
     assert_int_equal(
         new_metadata(TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_RSA),
                           A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1), A_BOOL(CKA_EXTRACTABLE, 0)),
                      KM_PHASE_UNWRAP, 0, 0, &templates[2], NULL, NULL),
         CKR_OK);
     assert_int_equal(
-        backend->ops->unwrap(backend, &there, mech, &none, &wrapped, templates[2], &taken, &error),
+        request_unwrap(backend, &there, mech, &none, &wrapped, templates[2], &taken, &error),
         KM_BE_OK);
     check_signature(&public, &taken, CKM_SHA256_RSA_PKCS, 0, 0, -1);
     free(wrapped.data);
@@ -483,7 +478,7 @@ static void unwrap_at(struct km_backend *at, const Kml__Object *with, CK_MECHANI
     struct km_error error = {0};
 
     assert_int_equal(new_metadata(t, KM_PHASE_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
-    if (at->ops->unwrap(at, with, km_mech(type), param, wrapped, metadata, ret, &error) != KM_BE_OK)
+    if (request_unwrap(at, with, km_mech(type), param, wrapped, metadata, ret, &error) != KM_BE_OK)
         fail_msg("0x%lx: %s", error.rv, error.reason);
     kml__metadata__free_unpacked(metadata, NULL);
 }
@@ -522,8 +517,8 @@ static void an_extractable_key_leaves_the_hsm_wrapped_and_comes_back(void **stat
                       TMPL(A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)),
                       &public, &private);
         check_signature(&public, &private, CKM_ECDSA_SHA256, 0, 0, -1);
-        if (backend->ops->wrap(backend, &wraps, &private, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
-                               &wrapped.data, &wrapped.len, &error) != KM_BE_OK)
+        if (request_wrap(backend, &wraps, &private, km_mech(CKM_AES_KEY_WRAP_KWP), &none, &wrapped,
+                         &error) != KM_BE_OK)
             fail_msg("0x%lx: %s", error.rv, error.reason);
 
         unwrap_at(backend, &unwraps, CKM_AES_KEY_WRAP_KWP, &none, &wrapped, TAKEN_EC, &back);
@@ -562,8 +557,8 @@ static void an_unwrapped_key_that_may_not_sign_has_its_public_key(void **state)
     new_kek(backend, CKA_UNWRAP, &unwraps);
     make_pair_for(CKM_EC_KEY_PAIR_GEN, TMPL(A_STR(CKA_EC_PARAMS, P256_OID)),
                   TMPL(A_BOOL(CKA_EXTRACTABLE, 1), A_BOOL(CKA_TOKEN, 1)), &public, &private);
-    assert_int_equal(backend->ops->wrap(backend, &wraps, &private, km_mech(CKM_AES_KEY_WRAP_KWP),
-                                        &none, &wrapped.data, &wrapped.len, &error),
+    assert_int_equal(request_wrap(backend, &wraps, &private, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
+                                  &wrapped, &error),
                      KM_BE_OK);
     unwrap_at(backend, &unwraps, CKM_AES_KEY_WRAP_KWP, &none, &wrapped,
               TMPL(A_ULONG(CKA_CLASS, CKO_PRIVATE_KEY), A_ULONG(CKA_KEY_TYPE, CKK_EC),
@@ -618,8 +613,8 @@ static void hsm_keys_are_wrapped_with_rsa_aes_key_wrap(void **state)
                       TMPL(A_ULONG(CKA_MODULUS_BITS, 2048), A_BOOL(CKA_WRAP, 1)),
                       TMPL(A_BOOL(CKA_UNWRAP, 1), A_BOOL(CKA_TOKEN, 1)), &to, &at);
         backend = hsm_backend;
-        if (backend->ops->wrap(backend, &to, &private, km_mech(CKM_RSA_AES_KEY_WRAP), &param,
-                               &wrapped.data, &wrapped.len, &error) != KM_BE_OK)
+        if (request_wrap(backend, &to, &private, km_mech(CKM_RSA_AES_KEY_WRAP), &param, &wrapped,
+                         &error) != KM_BE_OK)
             fail_msg("0x%lx: %s", error.rv, error.reason);
 
         unwrap_at(i == 0 ? builtin : backend, &at, CKM_RSA_AES_KEY_WRAP, &param, &wrapped, TAKEN_EC,
@@ -656,9 +651,9 @@ static void an_hsm_key_wraps_builtin_keys(void **state)
     new_kek(backend, CKA_WRAP, &wraps);
     new_kek(backend, CKA_UNWRAP, &unwraps);
     import_at(builtin, TMPL(SECRET(CKK_AES, "fedcba9876543210fedcba98")), &key);
-    assert_int_equal(backend->ops->wrap(backend, &wraps, &key, km_mech(CKM_AES_KEY_WRAP), &none,
-                                        &wrapped.data, &wrapped.len, &error),
-                     KM_BE_OK);
+    assert_int_equal(
+        request_wrap(backend, &wraps, &key, km_mech(CKM_AES_KEY_WRAP), &none, &wrapped, &error),
+        KM_BE_OK);
     unwrap_at(backend, &unwraps, CKM_AES_KEY_WRAP, &none, &wrapped,
               TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),
                    A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1)),
@@ -691,7 +686,8 @@ static void an_hsm_key_derives_keys_by_encrypting_data(void **state)
 
         for (int i = 0; i < 2; i++) {
             Kml__Object base = KML__OBJECT__INIT;
-            struct km_derivation d = {.base = &base, .mech = km_mech(type), .param = &param};
+            Kmh__Request d =
+                km_backend_request(KMH__REQUEST__OP__DERIVE, &base, km_mech(type), &param);
             Kml__Metadata *metadata = NULL;
             struct km_error error = {0};
             import_at(at[i],
@@ -704,7 +700,7 @@ static void an_hsm_key_derives_keys_by_encrypting_data(void **state)
                                   A_BOOL(CKA_SIGN, 1), A_BOOL(CKA_TOKEN, 1)),
                              KM_PHASE_DERIVE, type, CKO_SECRET_KEY, &metadata, NULL, NULL),
                 CKR_OK);
-            if (at[i]->ops->derive(at[i], &d, &metadata, 1, &made[i], &error) != KM_BE_OK)
+            if (request_derive(at[i], &d, metadata, &made[i], &error) != KM_BE_OK)
                 fail_msg("0x%lx: %s", error.rv, error.reason);
 
             kml__metadata__free_unpacked(metadata, NULL);
@@ -730,8 +726,7 @@ static void a_key_made_unextractable_cannot_be_wrapped(void **state)
     Kml__Metadata *next = NULL;
     Kmw__Template *t = TMPL(A_BOOL(CKA_EXTRACTABLE, 0));
     struct km_error refusal = {0};
-    uint8_t *out = NULL;
-    size_t len = 0;
+    ProtobufCBinaryData out = {0, NULL};
     struct km_error error = {0};
 
     (void)state;
@@ -741,16 +736,16 @@ static void a_key_made_unextractable_cannot_be_wrapped(void **state)
                   &public, &old);
     metadata = metadata_of(&old);
     assert_int_equal(km_template_set(metadata, t, false, &next, &refusal), CKR_OK);
-    assert_int_equal(backend->ops->reseal(backend, &old, next, &new, &error), KM_BE_OK);
+    assert_int_equal(km_backend_reseal(backend, &old, next, &new, &error), KM_BE_OK);
     check_signature(&public, &new, CKM_ECDSA_SHA256, 0, 0, -1);
     new_kek(backend, CKA_WRAP, &wraps);
 
     /* The seal ends with the wrapped key, which has moved to the KEK for unextractable keys. */
     assert_memory_not_equal(old.seal.data + old.seal.len - 32, new.seal.data + new.seal.len - 32,
                             16);
-    assert_int_equal(backend->ops->wrap(backend, &wraps, &new, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
-                                        &out, &len, &error),
-                     KM_BE_ARG);
+    assert_int_equal(
+        request_wrap(backend, &wraps, &new, km_mech(CKM_AES_KEY_WRAP_KWP), &none, &out, &error),
+        KM_BE_ARG);
     assert_int_equal(error.rv, CKR_KEY_UNEXTRACTABLE);
     kmw__template__free_unpacked(t, NULL);
     kml__metadata__free_unpacked(metadata, NULL);
@@ -777,8 +772,8 @@ static void refuse(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kmw__
     assert_int_equal(
         generate(t, type, public_metadata != NULL ? CKO_PRIVATE_KEY : CKO_SECRET_KEY, &metadata),
         CKR_OK);
-    assert_int_equal(backend->ops->generate(backend, km_mech(type), public_metadata, metadata,
-                                            &public, &private, &error),
+    assert_int_equal(request_generate(backend, km_mech(type), public_metadata, metadata, &public,
+                                      &private, &error),
                      KM_BE_UNSUPPORTED);
     if (strstr(error.reason, expected) == NULL)
         fail_msg("\"%s\" does not contain \"%s\"", error.reason, expected);

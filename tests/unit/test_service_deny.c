@@ -414,19 +414,15 @@ static uint64_t token_version(void)
 
 static void expect_all_denied(void)
 {
-    const struct km_backend_ops real = *fixture_service->backend->ops;
+    int key_requests = fixture_n_key_requests;
     size_t denials = count_records("deny-all");
     size_t proposals = count_records("proposed");
     uint64_t version = token_version();
 
-    /* Any key operation would call a null pointer. */
-    fixture_set_backend_ops(
-        &(struct km_backend_ops){.mac = real.mac, .probe = real.probe, .evict = real.evict});
-
     for (unsigned i = 0; i < kmw__request__descriptor.n_fields; i++)
         if (kmw__request__descriptor.fields[i].flags & PROTOBUF_C_FIELD_FLAG_ONEOF)
             denials += expect_denial(&kmw__request__descriptor.fields[i]);
-    fixture_set_backend_ops(&real);
+    assert_int_equal(fixture_n_key_requests, key_requests);
 
     WAIT_UNTIL(count_records("deny-all") == denials);
     assert_int_equal(count_records("proposed"), proposals);

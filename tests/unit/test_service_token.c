@@ -271,29 +271,17 @@ static void a_ticket_is_valid_for_one_identity_and_one_token(void **state)
     EXPECT_RV(&app, req_find(t_new()), false, CKR_OK);
 }
 
-static enum km_backend_result failing_mac(struct km_backend *backend, const char *purpose,
-                                          uint32_t generation, const uint8_t *data, size_t len,
-                                          uint8_t ret[32])
-{
-    (void)backend, (void)purpose, (void)generation, (void)data, (void)len, (void)ret;
-    return KM_BE_UNAVAILABLE;
-}
-
 static void a_verified_ticket_needs_no_mac(void **state)
 {
-    const struct km_backend_ops real = *fixture_service->backend->ops;
-    struct km_backend_ops failing = real;
-
     (void)state;
     uint64_t version = km_store_cluster_version(fixture_store);
-    failing.mac = failing_mac;
     make_token(&app, "cached");
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
     EXPECT_RV(&app, req_find(t_new()), false, CKR_OK);
 
-    fixture_set_backend_ops(&failing);
+    fixture_fails_macs = true;
     Kmw__Reply *reply = send_request(&app, req_find(t_new()), false);
-    fixture_set_backend_ops(&real);
+    fixture_fails_macs = false;
 
     if (version == km_store_cluster_version(fixture_store)) /* a change empties the cache */
         assert_true(reply->verdict == KMW__REPLY__VERDICT__ANSWER && reply->rv == CKR_OK);

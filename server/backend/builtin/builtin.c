@@ -9,6 +9,7 @@
 #include "server/backend/builtin/builtin_private.h"
 
 #include "common/pkcs11/error_rv.h"
+#include "common/util/array.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/key_cache.h"
@@ -143,6 +144,12 @@ enum km_backend_result km_builtin_check_key(struct km_backend *backend, const Km
     return km_builtin_load(backend, object, &key, error);
 }
 
+enum km_backend_result km_builtin_unseal(struct km_backend *backend, const Kml__Object *object,
+                                         struct km_secret *ret, struct km_error *error)
+{
+    return report(unseal(km_builtin_of(backend), object, ret), error);
+}
+
 enum km_backend_result km_builtin_seal_object(struct km_backend *backend, Kml__Metadata *metadata,
                                               const struct km_secret *secret, Kml__Object *ret,
                                               struct km_error *error)
@@ -151,17 +158,18 @@ enum km_backend_result km_builtin_seal_object(struct km_backend *backend, Kml__M
     return report(seal_object(km_builtin_of(backend), metadata, secret, ret), error);
 }
 
-/* --- the interface --- */
+/* --- requests --- */
 
 static enum km_backend_result builtin_generate(struct km_backend *backend,
-                                               const struct km_mech *mech,
-                                               Kml__Metadata *public_metadata,
-                                               Kml__Metadata *metadata, Kml__Object *ret_public,
-                                               Kml__Object *ret_secret, struct km_error *error)
+                                               const Kmh__Request *request, Kml__Object *ret,
+                                               ProtobufCBinaryData *, struct km_error *error)
 {
     struct km_builtin *b = km_builtin_of(backend);
     KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
     Kml__Object public_object = KML__OBJECT__INIT;
+    const struct km_mech *mech = km_mech(request->mechanism);
+    Kml__Metadata *public_metadata = request->public_metadata;
+    Kml__Metadata *metadata = request->metadata;
 
     KM_TRY(km_builtin_result(km_key_generate(&b->crypto, mech, public_metadata, metadata, &secret),
                              error));
@@ -169,36 +177,37 @@ static enum km_backend_result builtin_generate(struct km_backend *backend,
         KM_TRY(report(seal_object(b, public_metadata, NULL, &public_object), error));
 
     enum km_backend_result result =
-        km_builtin_seal_object(backend, metadata, &secret, ret_secret, error);
+        km_builtin_seal_object(backend, metadata, &secret, &ret[0], error);
     if (result == KM_BE_OK && public_metadata)
-        *ret_public = public_object;
+        ret[1] = public_object;
     else
         km_object_clear(&public_object);
     return result;
 }
 
-static enum km_backend_result builtin_import(struct km_backend *backend, Kml__Metadata *metadata,
-                                             Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
-                                             struct km_error *error)
+static enum km_backend_result builtin_import(struct km_backend *backend,
+                                             const Kmh__Request *request, Kml__Object *ret,
+                                             ProtobufCBinaryData *, struct km_error *error)
 {
     KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
-    CK_RV rv = km_key_import(&km_builtin_of(backend)->crypto, metadata, secrets, n, &secret, error);
+    CK_RV rv = km_key_import(&km_builtin_of(backend)->crypto, request->metadata, request->secrets,
+                             request->n_secrets, &secret, error);
 
     KM_TRY(km_builtin_result(rv, error));
-    return km_builtin_seal_object(backend, metadata, &secret, ret, error);
+    return km_builtin_seal_object(backend, request->metadata, &secret, ret, error);
 }
 
-static enum km_backend_result builtin_reseal(struct km_backend *backend, const Kml__Object *old,
-                                             const Kml__Metadata *metadata, Kml__Object *ret,
-                                             struct km_error *error)
+static enum km_backend_result builtin_reseal(struct km_backend *backend,
+                                             const Kmh__Request *request, Kml__Object *ret,
+                                             ProtobufCBinaryData *, struct km_error *error)
 {
     struct km_builtin *b = km_builtin_of(backend);
     KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
     KM_CLEANUP(km_secret_free) struct km_secret copy = KM_SECRET_EMPTY;
     KM_CLEANUP(km_object_clear) Kml__Object object = KML__OBJECT__INIT;
 
-    KM_TRY(report(unseal(b, old, &secret), error));
-    KM_TRY(report(seal_object(b, metadata, &secret, &object), error));
+    KM_TRY(report(unseal(b, request->object, &secret), error));
+    KM_TRY(report(seal_object(b, request->metadata, &secret, &object), error));
 
     /* The result replaces the only record of the key, so it is opened and compared first. */
     KM_TRY(report(unseal(b, &object, &copy), error));
@@ -210,10 +219,14 @@ static enum km_backend_result builtin_reseal(struct km_backend *backend, const K
     return KM_BE_OK;
 }
 
-static enum km_backend_result builtin_reveal(struct km_backend *backend, const Kml__Object *object,
-                                             struct km_secret *ret, struct km_error *error)
+static enum km_backend_result builtin_reveal(struct km_backend *backend,
+                                             const Kmh__Request *request, Kml__Object *,
+                                             ProtobufCBinaryData *ret, struct km_error *error)
 {
-    return report(unseal(km_builtin_of(backend), object, ret), error);
+    KM_CLEANUP(km_secret_free) struct km_secret value = KM_SECRET_EMPTY;
+
+    KM_TRY(km_builtin_unseal(backend, request->object, &value, error));
+    return result_from_err(km_metadata_bytes(ret, value.data, value.len));
 }
 
 static km_use_fn *use_fn(const struct km_mech *mech, Kmw__CryptoRequest__Operation operation)
@@ -249,15 +262,17 @@ CK_RV km_builtin_use_loaded(struct km_backend *backend, struct km_loaded_key *ke
               : CKR_MECHANISM_INVALID;
 }
 
-static enum km_backend_result builtin_use(struct km_backend *backend, const Kml__Object *object,
-                                          const struct km_mech *mech, const Kmw__CryptoRequest *use,
-                                          uint8_t **ret, size_t *ret_len, struct km_error *error)
+static enum km_backend_result builtin_use(struct km_backend *backend, const Kmh__Request *request,
+                                          Kml__Object *, ProtobufCBinaryData *ret,
+                                          struct km_error *error)
 {
+    const struct km_mech *mech = km_mech(request->mechanism);
+    const Kmw__CryptoRequest *use = request->use;
     KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *key = NULL;
     bool needs_private = use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN ||
                          use->operation == KMW__CRYPTO_REQUEST__OPERATION__DECRYPT;
 
-    KM_TRY(km_builtin_load(backend, object, &key, error));
+    KM_TRY(km_builtin_load(backend, request->object, &key, error));
     if (!km_mech_accepts_key_type(mech, key->key_type) ||
         (needs_private && key->class == CKO_PUBLIC_KEY))
         return km_builtin_result(CKR_KEY_TYPE_INCONSISTENT, error);
@@ -268,36 +283,74 @@ static enum km_backend_result builtin_use(struct km_backend *backend, const Kml_
 
     KM_TRY(km_builtin_result(rv, error));
 
-    *ret = out;
-    *ret_len = out_len;
+    *ret = km_bytes(out, out_len);
     return KM_BE_OK;
 }
 
-static void builtin_use_batch(struct km_backend *backend, struct km_key_use *uses, size_t n)
+static enum km_backend_result builtin_forget(struct km_backend *backend,
+                                             const Kmh__Request *request, Kml__Object *,
+                                             ProtobufCBinaryData *, struct km_error *)
 {
-    for (struct km_key_use *use = uses; use < uses + n; use++)
-        use->result = backend->ops->use(backend, use->object, use->mech, &use->request, &use->data,
-                                        &use->len, &use->error);
+    km_key_cache_evict_with_descendants(km_builtin_of(backend)->cache, request->object);
+    return KM_BE_OK;
 }
 
-static void builtin_evict(struct km_backend *backend, const Kml__Object *object)
+static enum km_backend_result builtin_mac(struct km_backend *backend, const Kmh__Request *request,
+                                          Kml__Object *, ProtobufCBinaryData *ret,
+                                          struct km_error *)
 {
-    km_key_cache_evict_with_descendants(km_builtin_of(backend)->cache, object);
+    uint8_t mac[KM_BACKEND_MAC_LEN];
+    enum km_err err = km_keyring_mac(backend->keyring, request->purpose, request->number,
+                                     request->data.data, request->data.len, mac);
+
+    if (!err)
+        err = km_metadata_bytes(ret, mac, sizeof(mac));
+    km_wipe(mac, sizeof(mac));
+    return result_from_err(err);
 }
 
-static enum km_backend_result builtin_mac(struct km_backend *backend, const char *purpose,
-                                          uint32_t generation, const uint8_t *data, size_t len,
-                                          uint8_t ret[32])
+static enum km_backend_result builtin_status(struct km_backend *backend, const Kmh__Request *,
+                                             Kml__Object *, ProtobufCBinaryData *,
+                                             struct km_error *)
 {
-    return result_from_err(km_keyring_mac(backend->keyring, purpose, generation, data, len, ret));
-}
-
-static enum km_backend_result builtin_probe(struct km_backend *backend)
-{
-    uint8_t mac[32];
+    uint8_t mac[KM_BACKEND_MAC_LEN];
 
     km_key_cache_evict_idle(km_builtin_of(backend)->cache, CACHE_IDLE_S);
-    return builtin_mac(backend, "probe", KM_MAC_CURRENT, NULL, 0, mac);
+    return result_from_err(km_keyring_mac(backend->keyring, "probe", KM_MAC_CURRENT, NULL, 0, mac));
+}
+
+static km_backend_call_fn *const handlers[] = {
+    [KMH__REQUEST__OP__STATUS] = builtin_status,
+    [KMH__REQUEST__OP__USE] = builtin_use,
+    [KMH__REQUEST__OP__GENERATE] = builtin_generate,
+    [KMH__REQUEST__OP__IMPORT] = builtin_import,
+    [KMH__REQUEST__OP__RESEAL] = builtin_reseal,
+    [KMH__REQUEST__OP__REVEAL] = builtin_reveal,
+    [KMH__REQUEST__OP__FORGET] = builtin_forget,
+    [KMH__REQUEST__OP__MAC] = builtin_mac,
+    [KMH__REQUEST__OP__DERIVE] = km_builtin_derive,
+    [KMH__REQUEST__OP__WRAP] = km_builtin_wrap,
+    [KMH__REQUEST__OP__UNWRAP] = km_builtin_unwrap,
+    [KMH__REQUEST__OP__ENCAPSULATE] = km_builtin_encapsulate,
+    [KMH__REQUEST__OP__DECAPSULATE] = km_builtin_decapsulate,
+};
+
+/* --- struct km_backend_ops --- */
+
+static enum km_backend_result builtin_call(struct km_backend *backend, const Kmh__Request *request,
+                                           Kml__Object *ret_objects, ProtobufCBinaryData *ret_data,
+                                           struct km_error *error)
+{
+    if ((size_t)request->op >= KM_COUNT(handlers) || !handlers[request->op])
+        return KM_BE_UNSUPPORTED;
+    return handlers[request->op](backend, request, ret_objects, ret_data, error);
+}
+
+static void builtin_call_batch(struct km_backend *backend, struct km_batched_request *batch,
+                               size_t n)
+{
+    for (struct km_batched_request *item = batch; item < batch + n; item++)
+        item->result = km_backend_call(backend, &item->request, NULL, &item->data, &item->error);
 }
 
 static void builtin_close(struct km_backend *backend)
@@ -316,23 +369,10 @@ static void builtin_close(struct km_backend *backend)
 }
 
 static const struct km_backend_ops builtin_ops = {
-    .close = builtin_close,
+    .call = builtin_call,
+    .call_batch = builtin_call_batch,
     .mechanism_info = km_software_mechanism_info,
-    .generate = builtin_generate,
-    .import = builtin_import,
-    .reseal = builtin_reseal,
-    .reveal = builtin_reveal,
-    .use = builtin_use,
-    .use_batch = builtin_use_batch,
-    .derive = km_builtin_derive,
-    .wrap = km_builtin_wrap,
-    .unwrap = km_builtin_unwrap,
-    .encapsulate = km_builtin_encapsulate,
-    .decapsulate = km_builtin_decapsulate,
-    .evict = builtin_evict,
-    .mac = builtin_mac,
-    .random = km_software_random,
-    .probe = builtin_probe,
+    .close = builtin_close,
 };
 
 enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **ret)

@@ -20,3 +20,8 @@ enum km_err km_builtin_open_files(const char *cluster, char *const sources[KM_KE
  * must come from km_builtin_open. Any thread. */
 enum km_backend_result km_builtin_check_key(struct km_backend *backend, const Kml__Object *object,
                                             struct km_error *error);
+
+/* As km_backend_reveal, but the plaintext is never outside locked memory. `backend` must come from
+ * km_builtin_open. Any thread. */
+enum km_backend_result km_builtin_unseal(struct km_backend *backend, const Kml__Object *object,
+                                         struct km_secret *ret, struct km_error *error);

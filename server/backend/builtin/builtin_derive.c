@@ -26,9 +26,9 @@
 
 /* Returns 0 if the template gives no length. The mechanism's default length then applies, and
  * km_secret_describe checks it against the key type. */
-static size_t requested_len(const struct km_derivation *d, const Kml__Metadata *metadata)
+static size_t requested_len(const Kmh__Request *request, const Kml__Metadata *metadata)
 {
-    return metadata->class_ == CKO_DATA ? d->data_len
+    return metadata->class_ == CKO_DATA ? request->data_len
                                         : km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
 }
 
@@ -85,45 +85,44 @@ static enum km_backend_result create_objects(struct km_backend *backend,
     return result;
 }
 
-static CK_RV from_password(const struct km_derivation *d, size_t len, struct km_secret *ret)
+static CK_RV from_password(const Kmw__Mechanism *param, size_t len, struct km_secret *ret)
 {
     if (len == 0)
         return CKR_TEMPLATE_INCOMPLETE;
-    return km_secret_new(ret, len) == KM_OK ? km_kdf_pbkdf2(d->param, ret) : CKR_DEVICE_MEMORY;
+    return km_secret_new(ret, len) == KM_OK ? km_kdf_pbkdf2(param, ret) : CKR_DEVICE_MEMORY;
 }
 
-enum km_backend_result km_builtin_derive(struct km_backend *backend, const struct km_derivation *d,
-                                         Kml__Metadata *const *metadata, size_t n, Kml__Object *ret,
+enum km_backend_result km_builtin_derive(struct km_backend *backend, const Kmh__Request *request,
+                                         Kml__Object *ret, ProtobufCBinaryData *,
                                          struct km_error *error)
 {
-    KM_CLEANUP(km_freep) size_t *lens = calloc(n, sizeof(*lens));
+    Kml__Metadata *metadata[KM_REQUEST_DRAFTS_MAX];
+    size_t n = km_request_drafts(request, metadata);
+    size_t lens[KM_REQUEST_DRAFTS_MAX] = {0};
     KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *base = NULL;
     KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *other = NULL;
     KM_CLEANUP(km_secret_free) struct km_secret bytes = KM_SECRET_EMPTY;
 
-    if (!lens)
-        return km_builtin_result(CKR_HOST_MEMORY, error);
-
     for (size_t i = 0; i < n; i++) {
-        lens[i] = requested_len(d, metadata[i]);
+        lens[i] = requested_len(request, metadata[i]);
         if (lens[i] > KM_DERIVED_MAX)
             return km_builtin_result(CKR_KEY_SIZE_RANGE, error);
         if (lens[i] == 0 && n > 1)
             return km_builtin_result(CKR_TEMPLATE_INCOMPLETE, error);
     }
 
-    if (d->base)
-        KM_TRY(km_builtin_load(backend, d->base, &base, error));
-    if (d->other)
-        KM_TRY(km_builtin_load(backend, d->other, &other, error));
+    if (request->object)
+        KM_TRY(km_builtin_load(backend, request->object, &base, error));
+    if (request->other)
+        KM_TRY(km_builtin_load(backend, request->other, &other, error));
 
     CK_RV rv;
 
     if (base)
-        rv = km_derive(&km_builtin_of(backend)->crypto, base, other, d->mech, d->param, lens, n,
-                       &bytes);
+        rv = km_derive(&km_builtin_of(backend)->crypto, base, other, km_mech(request->mechanism),
+                       request->param, lens, n, &bytes);
     else
-        rv = from_password(d, lens[0], &bytes);
+        rv = from_password(request->param, lens[0], &bytes);
     KM_TRY(km_builtin_result(rv, error));
 
     return create_objects(backend, &bytes, lens, metadata, n, ret, error);
@@ -245,17 +244,22 @@ static CK_RV wrap(struct km_backend *backend, struct km_loaded_key *with, struct
                       bytes.data, bytes.len, ret, ret_len);
 }
 
-enum km_backend_result km_builtin_wrap(struct km_backend *backend, const Kml__Object *with,
-                                       const Kml__Object *key, const struct km_mech *mech,
-                                       const Kmw__Mechanism *param, uint8_t **ret, size_t *ret_len,
+enum km_backend_result km_builtin_wrap(struct km_backend *backend, const Kmh__Request *request,
+                                       Kml__Object *, ProtobufCBinaryData *ret,
                                        struct km_error *error)
 {
     KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *wrapping = NULL;
     KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *target = NULL;
 
-    KM_TRY(km_builtin_load(backend, with, &wrapping, error));
-    KM_TRY(km_builtin_load(backend, key, &target, error));
-    return km_builtin_result(wrap(backend, wrapping, target, mech, param, ret, ret_len), error);
+    if (!request->other) /* only an HSM wraps a key that has no record */
+        return KM_BE_ARG;
+
+    KM_TRY(km_builtin_load(backend, request->object, &wrapping, error));
+    KM_TRY(km_builtin_load(backend, request->other, &target, error));
+
+    CK_RV rv = wrap(backend, wrapping, target, km_mech(request->mechanism), request->param,
+                    &ret->data, &ret->len);
+    return km_builtin_result(rv, error);
 }
 
 /* --- unwrapping --- */
@@ -313,12 +317,13 @@ static void remove_semiblock_padding(const Kml__Metadata *metadata, struct km_se
         km_secret_shrink(bytes, len);
 }
 
-enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__Object *with,
-                                         const struct km_mech *mech, const Kmw__Mechanism *param,
-                                         const ProtobufCBinaryData *wrapped,
-                                         Kml__Metadata *metadata, Kml__Object *ret,
+enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kmh__Request *request,
+                                         Kml__Object *ret, ProtobufCBinaryData *,
                                          struct km_error *error)
 {
+    const struct km_mech *mech = km_mech(request->mechanism);
+    const ProtobufCBinaryData *wrapped = &request->data;
+    Kml__Metadata *metadata = request->metadata;
     KM_CLEANUP(km_secret_free) struct km_secret bytes = KM_SECRET_EMPTY;
     KM_CLEANUP(km_secret_free) struct km_secret sealed = KM_SECRET_EMPTY;
     KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *key = NULL;
@@ -329,11 +334,11 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
         return km_builtin_result(CKR_WRAPPED_KEY_LEN_RANGE, error);
     }
 
-    KM_TRY(km_builtin_load(backend, with, &key, error));
+    KM_TRY(km_builtin_load(backend, request->object, &key, error));
     if (mech->scheme == KM_MS_RSA_AES_WRAP)
-        rv = unwrap_rsa_aes(backend, key, param, wrapped, &bytes);
+        rv = unwrap_rsa_aes(backend, key, request->param, wrapped, &bytes);
     else
-        rv = decrypt(backend, key, mech, param, wrapped->data, wrapped->len, &bytes);
+        rv = decrypt(backend, key, mech, request->param, wrapped->data, wrapped->len, &bytes);
 
     bool was_decrypted = rv != CKR_WRAPPED_KEY_LEN_RANGE; /* the ciphertext's length is public */
     if (rv == CKR_OK && mech->scheme == KM_MS_KW && metadata->class_ == CKO_SECRET_KEY)
@@ -371,20 +376,16 @@ static enum km_backend_result openssl_failed(CK_RV rv, struct km_error *error)
 }
 
 enum km_backend_result km_builtin_encapsulate(struct km_backend *backend,
-                                              const Kml__Object *public_key,
-                                              const struct km_mech *mech,
-                                              const Kmw__Mechanism *param, Kml__Metadata *metadata,
-                                              Kml__Object *ret, uint8_t **ret_ciphertext,
-                                              size_t *ret_len, struct km_error *error)
+                                              const Kmh__Request *request, Kml__Object *ret,
+                                              ProtobufCBinaryData *ret_ciphertext,
+                                              struct km_error *error)
 {
     KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
     KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *key = NULL;
     size_t len = 0;
     size_t secret_len = 0;
 
-    (void)mech;
-    (void)param;
-    KM_TRY(km_builtin_load(backend, public_key, &key, error));
+    KM_TRY(km_builtin_load(backend, request->object, &key, error));
 
     KM_CLEANUP(km_pkey_ctx_freep)
     EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key->pkey, NULL);
@@ -397,25 +398,21 @@ enum km_backend_result km_builtin_encapsulate(struct km_backend *backend,
         EVP_PKEY_encapsulate(ctx, ciphertext, &len, secret.data, &secret_len) != 1)
         return openssl_failed(CKR_FUNCTION_FAILED, error);
 
-    KM_TRY(create_shared_key(backend, &secret, metadata, ret, error));
-    *ret_ciphertext = KM_TAKE(ciphertext);
-    *ret_len = len;
+    KM_TRY(create_shared_key(backend, &secret, request->metadata, ret, error));
+    *ret_ciphertext = km_bytes(KM_TAKE(ciphertext), len);
     return KM_BE_OK;
 }
 
-enum km_backend_result
-km_builtin_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
-                       const struct km_mech *mech, const Kmw__Mechanism *param,
-                       const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata,
-                       Kml__Object *ret, struct km_error *error)
+enum km_backend_result km_builtin_decapsulate(struct km_backend *backend,
+                                              const Kmh__Request *request, Kml__Object *ret,
+                                              ProtobufCBinaryData *, struct km_error *error)
 {
+    const ProtobufCBinaryData *ciphertext = &request->data;
     KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
     KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *key = NULL;
     size_t len = 0;
 
-    (void)mech;
-    (void)param;
-    KM_TRY(km_builtin_load(backend, private_key, &key, error));
+    KM_TRY(km_builtin_load(backend, request->object, &key, error));
 
     KM_CLEANUP(km_pkey_ctx_freep)
     EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key->pkey, NULL);
@@ -425,5 +422,5 @@ km_builtin_decapsulate(struct km_backend *backend, const Kml__Object *private_ke
         EVP_PKEY_decapsulate(ctx, secret.data, &len, ciphertext->data, ciphertext->len) != 1)
         return openssl_failed(CKR_WRAPPED_KEY_INVALID, error);
 
-    return create_shared_key(backend, &secret, metadata, ret, error);
+    return create_shared_key(backend, &secret, request->metadata, ret, error);
 }

@@ -58,28 +58,9 @@ CK_RV km_builtin_use_loaded(struct km_backend *backend, struct km_loaded_key *ke
                             const struct km_mech *mech, const Kmw__CryptoRequest *use,
                             uint8_t **ret, size_t *ret_len);
 
-/* The functions of struct km_backend_ops that are in builtin_derive.c. */
-enum km_backend_result km_builtin_derive(struct km_backend *backend,
-                                         const struct km_derivation *derivation,
-                                         Kml__Metadata *const *metadata, size_t n, Kml__Object *ret,
-                                         struct km_error *error);
-enum km_backend_result km_builtin_wrap(struct km_backend *backend, const Kml__Object *with,
-                                       const Kml__Object *key, const struct km_mech *mech,
-                                       const Kmw__Mechanism *param, uint8_t **ret, size_t *ret_len,
-                                       struct km_error *error);
-enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__Object *with,
-                                         const struct km_mech *mech, const Kmw__Mechanism *param,
-                                         const ProtobufCBinaryData *wrapped,
-                                         Kml__Metadata *metadata, Kml__Object *ret,
-                                         struct km_error *error);
-enum km_backend_result km_builtin_encapsulate(struct km_backend *backend,
-                                              const Kml__Object *public_key,
-                                              const struct km_mech *mech,
-                                              const Kmw__Mechanism *param, Kml__Metadata *metadata,
-                                              Kml__Object *ret, uint8_t **ret_ciphertext,
-                                              size_t *ret_len, struct km_error *error);
-enum km_backend_result
-km_builtin_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
-                       const struct km_mech *mech, const Kmw__Mechanism *param,
-                       const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata,
-                       Kml__Object *ret, struct km_error *error);
+/* The request handlers that are in builtin_derive.c. */
+km_backend_call_fn km_builtin_derive;
+km_backend_call_fn km_builtin_wrap;
+km_backend_call_fn km_builtin_unwrap;
+km_backend_call_fn km_builtin_encapsulate;
+km_backend_call_fn km_builtin_decapsulate;

@@ -13,52 +13,11 @@
 #include <poll.h>
 #include <stdlib.h>
 
-#define MAC_LEN 32
-
 /* --- executing a request --- */
 
 static enum km_backend_result set_data(struct km_key_reply *reply, const void *data, size_t len)
 {
     return km_metadata_bytes(&reply->message.data, data, len) ? KM_BE_NO_MEMORY : KM_BE_OK;
-}
-
-static enum km_backend_result reveal(struct km_backend *builtin, const Kmh__Request *in,
-                                     struct km_key_reply *out)
-{
-    KM_CLEANUP(km_secret_free) struct km_secret value = KM_SECRET_EMPTY;
-
-    KM_TRY(builtin->ops->reveal(builtin, in->object, &value, &out->error));
-    return set_data(out, value.data, value.len);
-}
-
-static enum km_backend_result derive(struct km_backend *builtin, const Kmh__Request *in,
-                                     struct km_key_reply *out)
-{
-    Kml__Metadata *metadata[KM_KEY_REPLY_OBJECTS_MAX] = {in->metadata};
-    const struct km_derivation derivation = {
-        .base = in->object,
-        .other = in->other,
-        .mech = km_mech(in->mechanism),
-        .param = in->param,
-        .data_len = in->data_len,
-    };
-
-    if (in->n_more_metadata >= KM_KEY_REPLY_OBJECTS_MAX)
-        return KM_BE_ARG;
-
-    for (size_t i = 0; i < in->n_more_metadata; i++)
-        metadata[1 + i] = in->more_metadata[i];
-    return builtin->ops->derive(builtin, &derivation, metadata, 1 + in->n_more_metadata,
-                                out->objects, &out->error);
-}
-
-static enum km_backend_result mac(struct km_backend *builtin, const Kmh__Request *in,
-                                  struct km_key_reply *out)
-{
-    uint8_t value[MAC_LEN];
-
-    KM_TRY(builtin->ops->mac(builtin, in->purpose, in->number, in->data.data, in->data.len, value));
-    return set_data(out, value, sizeof(value));
 }
 
 static enum km_backend_result read_key_files(struct km_backend *builtin, const Kmh__Request *in,
@@ -82,47 +41,9 @@ static enum km_backend_result load_master_key(struct km_backend *builtin, const 
 static enum km_backend_result dispatch(struct km_backend *builtin, Kmh__Request *in,
                                        struct km_key_reply *out)
 {
-    const struct km_backend_ops *ops = builtin->ops;
-    const struct km_mech *mech = km_mech(in->mechanism);
     ProtobufCBinaryData *data = &out->message.data;
-    Kml__Object *made = out->objects;
-    struct km_error *error = &out->error;
 
     switch (in->op) {
-    case KMH__REQUEST__OP__USE:
-        return ops->use(builtin, in->object, mech, in->use, &data->data, &data->len, error);
-    case KMH__REQUEST__OP__GENERATE:
-        return ops->generate(builtin, mech, in->public_metadata, in->metadata, made + 1, made,
-                             error);
-    case KMH__REQUEST__OP__IMPORT:
-        return ops->import(builtin, in->metadata, in->secrets, in->n_secrets, made, error);
-    case KMH__REQUEST__OP__RESEAL:
-        return ops->reseal(builtin, in->object, in->metadata, made, error);
-    case KMH__REQUEST__OP__REVEAL:
-        return reveal(builtin, in, out);
-    case KMH__REQUEST__OP__DERIVE:
-        return derive(builtin, in, out);
-    case KMH__REQUEST__OP__WRAP:
-        if (!in->other) /* only an HSM wraps a key that has no record */
-            return KM_BE_ARG;
-        return ops->wrap(builtin, in->object, in->other, mech, in->param, &data->data, &data->len,
-                         error);
-    case KMH__REQUEST__OP__UNWRAP:
-        return ops->unwrap(builtin, in->object, mech, in->param, &in->data, in->metadata, made,
-                           error);
-    case KMH__REQUEST__OP__ENCAPSULATE:
-        return ops->encapsulate(builtin, in->object, mech, in->param, in->metadata, made,
-                                &data->data, &data->len, error);
-    case KMH__REQUEST__OP__DECAPSULATE:
-        return ops->decapsulate(builtin, in->object, mech, in->param, &in->data, in->metadata, made,
-                                error);
-    case KMH__REQUEST__OP__FORGET:
-        ops->evict(builtin, in->object);
-        return KM_BE_OK;
-    case KMH__REQUEST__OP__MAC:
-        return mac(builtin, in, out);
-    case KMH__REQUEST__OP__STATUS:
-        return ops->probe(builtin);
     case KMH__REQUEST__OP__READ_KEY_FILES:
         return read_key_files(builtin, in, out);
     case KMH__REQUEST__OP__LOAD_MASTER_KEY:
@@ -131,7 +52,7 @@ static enum km_backend_result dispatch(struct km_backend *builtin, Kmh__Request 
         out->message.err = builtin->master_key_ops->rotate(builtin, in->data, in->check, data);
         return KM_BE_OK;
     default:
-        return KM_BE_UNSUPPORTED;
+        return km_backend_call(builtin, in, out->objects, data, &out->error);
     }
 }
 
@@ -142,7 +63,7 @@ void km_key_child_execute(struct km_backend *builtin, Kmh__Request *request,
 
     kmh__reply__init(message);
     ret->error = (struct km_error){0};
-    for (size_t i = 0; i < KM_KEY_REPLY_OBJECTS_MAX; i++) {
+    for (size_t i = 0; i < KM_REQUEST_DRAFTS_MAX; i++) {
         kml__object__init(&ret->objects[i]);
         ret->object_list[i] = &ret->objects[i];
     }
@@ -155,7 +76,7 @@ void km_key_child_execute(struct km_backend *builtin, Kmh__Request *request,
     message->reason = ret->error.reason;
     message->cause_len = ret->error.cause_len;
     message->objects = ret->object_list;
-    while (message->n_objects < KM_KEY_REPLY_OBJECTS_MAX &&
+    while (message->n_objects < KM_REQUEST_DRAFTS_MAX &&
            ret->objects[message->n_objects].metadata.data)
         message->n_objects++;
 }

@@ -9,14 +9,12 @@
 #include "server/backend/process/channel.h"
 #include "server/backend/process/hsm.pb-c.h"
 
-#define KM_KEY_REPLY_OBJECTS_MAX 16 /* that one request can create */
-
 /* A reply, and the storage that it points to. */
 struct km_key_reply {
     Kmh__Reply message;
     struct km_error error;
-    Kml__Object objects[KM_KEY_REPLY_OBJECTS_MAX];
-    Kml__Object *object_list[KM_KEY_REPLY_OBJECTS_MAX];
+    Kml__Object objects[KM_REQUEST_DRAFTS_MAX];
+    Kml__Object *object_list[KM_REQUEST_DRAFTS_MAX];
 };
 
 /* Checks `request`, which may be hostile, and executes it on `builtin` (km_builtin_open). Its

@@ -191,7 +191,7 @@ static void return_channel(struct key_process *process, struct km_ipc_channel *c
 static Kmh__Reply *call_locked(struct key_process *process, Kmh__Request__Op op,
                                ProtobufCBinaryData data)
 {
-    Kmh__Request request = km_child_request_of(op, NULL, NULL, NULL);
+    Kmh__Request request = km_backend_request(op, NULL, NULL, NULL);
     Kmh__Reply *reply = NULL;
     struct km_ipc_channel channel;
 

@@ -25,7 +25,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define DRAFTS_MAX 16
 #define PURPOSE_LEN_MAX 32
 #define SECRETS_MAX 6 /* attributes, those of an RSA key */
 
@@ -34,7 +33,7 @@ struct check {
     const struct km_mech *mech;
     const Kml__Metadata *key;   /* of request->object, or NULL */
     const Kml__Metadata *other; /* of request->other, or NULL */
-    Kml__Metadata *drafts[DRAFTS_MAX];
+    Kml__Metadata *drafts[KM_REQUEST_DRAFTS_MAX];
     size_t n_drafts;
     struct km_error *error;
 };
@@ -463,7 +462,7 @@ static CK_RV apply_rule(struct check *check)
 {
     const Kmh__Request *request = check->request;
 
-    if (request->n_more_metadata >= DRAFTS_MAX)
+    if (request->n_more_metadata >= KM_REQUEST_DRAFTS_MAX)
         return refuse_field(check, "amount of output");
 
     check->drafts[check->n_drafts++] = request->metadata;

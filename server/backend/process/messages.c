@@ -8,19 +8,6 @@
 #include "common/wire/message.h"
 #include "common/object/metadata.h"
 
-Kmh__Request km_child_request_of(Kmh__Request__Op op, const Kml__Object *object,
-                                 const struct km_mech *mech, const Kmw__Mechanism *param)
-{
-    Kmh__Request request = KMH__REQUEST__INIT;
-
-    request.op = op;
-    request.object = (Kml__Object *)object;
-    request.param = (Kmw__Mechanism *)param;
-    if (mech)
-        request.mechanism = mech->type;
-    return request;
-}
-
 void km_child_request_wipe(Kmh__Request *request)
 {
     for (size_t i = 0; i < request->n_secrets; i++)
@@ -41,31 +28,56 @@ void km_child_reply_free(Kmh__Reply *reply)
     kmh__reply__free_unpacked(reply, NULL);
 }
 
-void km_child_reply_take_object(Kml__Object *from, Kml__Object *ret)
+ProtobufCBinaryData km_child_reply_take_data(Kmh__Reply *reply)
 {
-    kml__object__init(ret);
-    ret->metadata = from->metadata;
-    ret->seal = from->seal;
-    from->metadata = from->seal = (ProtobufCBinaryData){0, NULL};
+    ProtobufCBinaryData data = reply->data;
+
+    reply->data = (ProtobufCBinaryData){0, NULL};
+    return data;
 }
 
-bool km_child_reply_take_metadata(const Kml__Object *object, Kml__Metadata *metadata)
+/* Checks that `object` is the record of `draft`. If `completes`, replaces the content of `draft`
+ * with the child's version. */
+static bool take_metadata(const Kml__Object *object, Kml__Metadata *draft, bool completes)
 {
-    if (!object)
+    KM_CLEANUP(km_message_freep) Kml__Metadata *made = km_metadata_unpack(object);
+
+    if (!made || !km_bytes_equal(made->id, draft->id) ||
+        !km_bytes_equal(made->token, draft->token) || made->class_ != draft->class_)
         return false;
 
-    Kml__Metadata *made = km_metadata_unpack(object);
-    if (!made)
-        return false;
+    if (completes) {
+        Kml__Metadata old = *draft;
 
-    Kml__Metadata old = *metadata;
-    bool is_same = km_bytes_equal(made->id, metadata->id) &&
-                   km_bytes_equal(made->token, metadata->token) && made->class_ == metadata->class_;
-    if (is_same) {
-        *metadata = *made;
+        *draft = *made;
         *made = old;
     }
+    return true;
+}
 
-    kml__metadata__free_unpacked(made, NULL);
-    return is_same;
+bool km_child_reply_take_objects(Kmh__Reply *reply, const Kmh__Request *request, Kml__Object *ret)
+{
+    if (!km_request_has(request, KM_REQUEST_CREATES))
+        return true;
+
+    Kml__Metadata *drafts[KM_REQUEST_DRAFTS_MAX];
+    size_t n = km_request_drafts(request, drafts);
+    bool completes = !km_request_has(request, KM_REQUEST_KEEPS_DRAFTS);
+
+    if (reply->n_objects != n)
+        return false;
+    for (size_t i = 0; i < n; i++)
+        if (!take_metadata(reply->objects[i], drafts[i], completes))
+            return false;
+
+    for (size_t i = 0; i < n; i++) {
+        Kml__Object *from = reply->objects[i];
+
+        kml__object__init(&ret[i]);
+        ret[i].metadata = from->metadata;
+        ret[i].seal = from->seal;
+        from->metadata = from->seal = (ProtobufCBinaryData){0, NULL};
+    }
+
+    return true;
 }

@@ -209,8 +209,8 @@ static enum km_flow build(struct km_subject *subject)
 enum km_flow km_subject_set_digest(struct km_subject *subject, uint32_t generation)
 {
     struct km_backend *backend = subject->call->service->backend;
-    enum km_backend_result result = backend->ops->mac(backend, "pin", generation, subject->unkeyed,
-                                                      sizeof(subject->unkeyed), subject->digest);
+    enum km_backend_result result = km_backend_mac(backend, "pin", generation, subject->unkeyed,
+                                                   sizeof(subject->unkeyed), subject->digest);
 
     subject->approval.digest = km_bytes(subject->digest, sizeof(subject->digest));
     return km_call_backend(subject->call, result, NULL);

@@ -56,8 +56,7 @@ static enum km_flow hash_request(struct km_call *call, uint32_t generation, uint
     if (ticket_len > 0)
         memcpy(data + len - ticket_len, call->in->ticket.data, ticket_len);
 
-    return km_call_backend(call, backend->ops->mac(backend, "pin", generation, data, len, ret),
-                           NULL);
+    return km_call_backend(call, km_backend_mac(backend, "pin", generation, data, len, ret), NULL);
 }
 
 /* Two of the store's refusals are translated. CKR_FUNCTION_REJECTED is a conflict with another

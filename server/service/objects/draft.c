@@ -629,6 +629,19 @@ enum km_flow km_draft_update(struct km_call *call, const Kmw__Template *template
 
 /* --- publishing --- */
 
+static_assert(KM_DRAFTS_MAX <= KM_REQUEST_DRAFTS_MAX, "all drafts must fit in one request");
+
+Kmh__Request km_drafts_request(struct km_call *call, Kmh__Request__Op op)
+{
+    Kmh__Request request = km_backend_request(op, &call->resolved.keys[KM_KEY_MAIN]->record,
+                                              call->parsed.mech, call->parsed.param);
+
+    request.metadata = call->prepared.drafts[0];
+    request.more_metadata = call->prepared.drafts + 1;
+    request.n_more_metadata = call->prepared.n_drafts - 1;
+    return request;
+}
+
 enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result result,
                                   const Kml__Object *records, const struct km_error *error)
 {

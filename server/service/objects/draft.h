@@ -55,6 +55,10 @@ enum km_flow km_draft_update(struct km_call *call, const Kmw__Template *template
  * which it was created. */
 bool km_draft_leaves_namespace(const Kml__Metadata *object);
 
+/* Returns a request to the back end that makes the call's drafts from its main key, with its
+ * mechanism. The request borrows from the call. */
+Kmh__Request km_drafts_request(struct km_call *call, Kmh__Request__Op op);
+
 /* As km_call_backend, for an operation that makes objects. On success the call takes the memory of
  * `records`, one for each draft. */
 enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result result,

@@ -460,7 +460,7 @@ enum km_flow km_resolve_secrets(struct km_call *call, const struct km_resolved_o
     KM_CLEANUP(km_secret_free) struct km_secret packed = KM_SECRET_EMPTY;
     struct km_error error = {0};
 
-    KM_STEP(km_call_backend(call, backend->ops->reveal(backend, &object->record, &packed, &error),
+    KM_STEP(km_call_backend(call, km_backend_reveal(backend, &object->record, &packed, &error),
                             &error));
     *ret = kmw__template__unpack(&call->arena.allocator, packed.len, packed.data);
     return *ret ? KM_FLOW_CONTINUE : km_call_no_memory(call);
@@ -479,8 +479,7 @@ static enum km_flow compute_tag(struct km_call *call, const ProtobufCBinaryData 
     uint32_t generation = source && source->is_outdated ? source->tag_generation : KM_MAC_CURRENT;
 
     return km_call_backend(
-        call,
-        backend->ops->mac(backend, "session", generation, blob->data, blob->len - TAG_LEN, ret),
+        call, km_backend_mac(backend, "session", generation, blob->data, blob->len - TAG_LEN, ret),
         NULL);
 }
 
@@ -767,7 +766,7 @@ enum km_flow km_recheck_keys(struct km_call *call)
 
         /* The back end may have cached this session key after its ancestor was evicted. */
         if (!key->stored)
-            backend->ops->evict(backend, &key->record);
+            km_backend_evict(backend, &key->record);
         return KM_FLOW_REPLY;
     }
 

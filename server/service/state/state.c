@@ -59,7 +59,7 @@ void km_service_evict_key(struct km_service *service, const struct km_object *ob
 {
     Kml__Object record = km_object_record(object);
 
-    service->backend->ops->evict(service->backend, &record);
+    km_backend_evict(service->backend, &record);
 }
 
 Kml__Metadata *km_stored_metadata(const struct km_object *object)

@@ -411,10 +411,12 @@ void km_p11_execute(struct km_p11 *p11, Kmh__Request *request, struct km_p11_rep
     ret->message.refused_mechanism = error->hsm.mechanism;
     ret->message.refused_attribute = error->hsm.attribute;
     ret->message.is_attribute_missing = error->hsm.is_missing;
+
+    ret->message.objects = ret->object_list;
     if (ret->object.metadata.len > 0)
-        ret->message.object = &ret->object;
+        ret->object_list[ret->message.n_objects++] = &ret->object;
     if (ret->public_object.metadata.len > 0)
-        ret->message.public_object = &ret->public_object;
+        ret->object_list[ret->message.n_objects++] = &ret->public_object;
 }
 
 void km_p11_reply_clear(struct km_p11_reply *reply)

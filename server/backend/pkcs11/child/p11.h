@@ -83,6 +83,7 @@ struct km_p11_reply {
     Kmh__Reply message;
     Kml__Object public_object;
     Kml__Object object;
+    Kml__Object *object_list[2];
     Kmh__Status status;
     struct km_error error; /* holds the text of message.reason */
     /* Storage for `status`. */
@@ -96,7 +97,7 @@ void km_p11_execute(struct km_p11 *p11, Kmh__Request *request, struct km_p11_rep
 /* Wipes and frees the contents of `reply`. */
 void km_p11_reply_clear(struct km_p11_reply *reply);
 
-/* A request handler. backend.h and hsm.h describe the operations. The request has passed
+/* A request handler. request.proto and hsm.h describe the operations. The request has passed
  * km_guard_check, so it has the key, mechanism and metadata that its operation needs. */
 typedef enum km_backend_result km_p11_op(struct km_p11 *p11, Kmh__Request *request,
                                          struct km_p11_reply *ret, struct km_error *error);

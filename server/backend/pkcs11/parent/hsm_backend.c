@@ -90,114 +90,68 @@ static bool admit(struct hsm *h, uint32_t *ret_set, struct km_error *error)
     return false;
 }
 
-/* Returns the result of `reply`, which is NULL if there was none. */
-static enum km_backend_result result_of(const Kmh__Reply *reply)
+/* --- exchanging messages --- */
+
+/* Returns NULL if the request was not admitted or got no reply. */
+static Kmh__Reply *send_request(struct hsm *h, Kmh__Request request, struct km_error *error)
 {
-    return reply ? (enum km_backend_result)reply->result : KM_BE_UNAVAILABLE;
+    bool needs_set = km_request_has(&request, KM_REQUEST_NEEDS_CURRENT_SET);
+
+    if (km_request_has(&request, KM_REQUEST_CHECKS_SETS) &&
+        !admit(h, needs_set ? &request.number : NULL, error))
+        return NULL;
+
+    Kmh__Reply *reply = km_supervisor_request(h->supervisor, &request, error);
+    if (!reply || reply->result != KM_BE_NO_SPACE ||
+        !km_request_has(&request, KM_REQUEST_REPEATS_IF_FULL))
+        return reply;
+
+    /* The child has now emptied its key cache, so a second attempt may succeed. */
+    km_child_reply_free(reply);
+    return km_supervisor_request(h->supervisor, &request, error);
 }
 
-/* Sends a request that creates the object `metadata` and, unless it is NULL, `public_metadata`.
- * If `ret_value` is not NULL, the child may return bytes there instead of an object. */
-static enum km_backend_result create_object(struct hsm *h, Kmh__Request *request,
-                                            Kml__Metadata *public_metadata, Kml__Metadata *metadata,
-                                            Kml__Object *ret_public, Kml__Object *ret,
-                                            ProtobufCBinaryData *ret_value, struct km_error *error)
+static enum km_backend_result refuse_reply(struct km_error *error)
 {
-    request->public_metadata = public_metadata;
-    request->metadata = metadata;
+    km_fail_rv(error, CKR_DEVICE_ERROR, "the reply of the HSM process does not match the request");
+    return KM_BE_UNAVAILABLE;
+}
 
-    bool needs_current_set = ret && request->op != KMH__REQUEST__OP__RESEAL;
-    error->rv = CKR_DEVICE_ERROR;
-    if (!admit(h, needs_current_set ? &request->number : NULL, error))
-        return KM_BE_UNAVAILABLE;
+/* A key that the application may read is stored in the built-in back end. */
+static enum km_backend_result import_value(struct hsm *h, Kml__Metadata *metadata,
+                                           ProtobufCBinaryData value, Kml__Object *ret,
+                                           struct km_error *error)
+{
+    Kml__Attr attr = KML__ATTR__INIT;
+    Kml__Attr *secrets[] = {&attr};
 
-    KM_CLEANUP(km_child_reply_freep)
-    Kmh__Reply *reply = km_supervisor_request(h->supervisor, request, error);
-    if (reply && reply->result == KM_BE_NO_SPACE) {
-        /* The child has now emptied its key cache, so a second attempt may succeed. */
-        km_child_reply_free(reply);
-        reply = km_supervisor_request(h->supervisor, request, error);
-    }
+    attr.type = CKA_VALUE;
+    attr.value = value;
+    return km_backend_import(h->builtin, metadata, secrets, 1, ret, error);
+}
+
+/* Has the child execute `request` as it is. */
+static enum km_backend_result call_child(struct km_backend *backend, const Kmh__Request *request,
+                                         Kml__Object *ret_objects, ProtobufCBinaryData *ret_data,
+                                         struct km_error *error)
+{
+    struct hsm *h = as_hsm(backend);
+    KM_CLEANUP(km_child_reply_freep) Kmh__Reply *reply = send_request(h, *request, error);
 
     error->rv = reply ? reply->rv : CKR_DEVICE_ERROR;
-    KM_TRY(result_of(reply));
-    if (ret_value && reply->data.len > 0) {
-        *ret_value = reply->data;
-        reply->data = (ProtobufCBinaryData){0, NULL};
-        return KM_BE_OK;
-    }
+    KM_TRY(reply ? (enum km_backend_result)reply->result : KM_BE_UNAVAILABLE);
 
-    if (!ret || !km_child_reply_take_metadata(reply->object, metadata) ||
-        (public_metadata && !km_child_reply_take_metadata(reply->public_object, public_metadata))) {
-        km_fail_rv(error, CKR_DEVICE_ERROR,
-                   "the reply of the HSM process does not match the request");
-        return KM_BE_UNAVAILABLE;
-    }
+    if (km_request_has(request, KM_REQUEST_MAY_REVEAL) && reply->data.len > 0)
+        return import_value(h, request->metadata, reply->data, ret_objects, error);
+    if (!km_child_reply_take_objects(reply, request, ret_objects))
+        return refuse_reply(error);
 
-    km_child_reply_take_object(reply->object, ret);
-    if (public_metadata)
-        km_child_reply_take_object(reply->public_object, ret_public);
+    if (ret_data)
+        *ret_data = km_child_reply_take_data(reply);
     return KM_BE_OK;
 }
 
-/* Sends a request whose reply consists only of a result. */
-static enum km_backend_result request_result(struct km_backend *backend,
-                                             const Kmh__Request *request, struct km_error *error)
-{
-    KM_CLEANUP(km_child_reply_freep)
-    Kmh__Reply *reply = km_supervisor_request(as_hsm(backend)->supervisor, request, error);
-
-    return result_of(reply);
-}
-
-/* --- struct km_backend_ops --- */
-
-static enum km_backend_result hsm_generate(struct km_backend *backend, const struct km_mech *mech,
-                                           Kml__Metadata *public_metadata, Kml__Metadata *metadata,
-                                           Kml__Object *ret_public, Kml__Object *ret_secret,
-                                           struct km_error *error)
-{
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__GENERATE, NULL, mech, NULL);
-
-    return create_object(as_hsm(backend), &request, public_metadata, metadata, ret_public,
-                         ret_secret, NULL, error);
-}
-
-static enum km_backend_result hsm_import(struct km_backend *backend, Kml__Metadata *metadata,
-                                         Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
-                                         struct km_error *error)
-{
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__IMPORT, NULL, NULL, NULL);
-
-    request.secrets = (Kml__Attr **)secrets;
-    request.n_secrets = n;
-    return create_object(as_hsm(backend), &request, NULL, metadata, NULL, ret, NULL, error);
-}
-
-static enum km_backend_result rebuild_record(struct km_backend *backend, Kmh__Request__Op op,
-                                             const Kml__Object *old, const Kml__Metadata *metadata,
-                                             Kml__Object *ret, struct km_error *error)
-{
-    Kmh__Request request = km_child_request_of(op, old, NULL, NULL);
-    KM_CLEANUP(km_message_freep) Kml__Metadata *copy = km_message_dup(&metadata->base);
-
-    if (!copy)
-        return KM_BE_NO_MEMORY;
-    return create_object(as_hsm(backend), &request, NULL, copy, NULL, ret, NULL, error);
-}
-
-static enum km_backend_result hsm_reseal(struct km_backend *backend, const Kml__Object *old,
-                                         const Kml__Metadata *metadata, Kml__Object *ret,
-                                         struct km_error *error)
-{
-    return rebuild_record(backend, KMH__REQUEST__OP__RESEAL, old, metadata, ret, error);
-}
-
-static bool hsm_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
-                               CK_MECHANISM_INFO *ret)
-{
-    return km_supervisor_mechanism_info(as_hsm(backend)->supervisor, mech->type, ret);
-}
+/* --- operations that need more than call_child --- */
 
 /* Moves a generated IV from the end of `output` to the request's mechanism. */
 static enum km_backend_result take_iv(ProtobufCBinaryData *output, const Kmw__CryptoRequest *use,
@@ -217,101 +171,66 @@ static enum km_backend_result take_iv(ProtobufCBinaryData *output, const Kmw__Cr
     return KM_BE_OK;
 }
 
-static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Object *object,
-                                      const struct km_mech *mech, const Kmw__CryptoRequest *use,
-                                      uint8_t **ret, size_t *ret_len, struct km_error *error)
+static enum km_backend_result hsm_use(struct km_backend *backend, const Kmh__Request *request,
+                                      ProtobufCBinaryData *ret, struct km_error *error)
 {
-    struct hsm *h = as_hsm(backend);
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__USE, object, mech, NULL);
+    const Kmw__CryptoRequest *use = request->use;
+    ProtobufCBinaryData output = {0, NULL};
 
-    if (object->seal.len == 0) /* a public key */
-        return h->builtin->ops->use(h->builtin, object, mech, use, ret, ret_len, error);
+    if (request->object->seal.len == 0) /* a public key */
+        return km_backend_call(as_hsm(backend)->builtin, request, NULL, ret, error);
 
-    if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__DECRYPT && mech->scheme == KM_MS_KWP &&
-        use->data.len < AES_WRAPPED_MIN) {
+    if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__DECRYPT &&
+        km_mech(request->mechanism)->scheme == KM_MS_KWP && use->data.len < AES_WRAPPED_MIN) {
         error->rv = CKR_ENCRYPTED_DATA_LEN_RANGE;
         return KM_BE_ARG;
     }
 
-    request.use = (Kmw__CryptoRequest *)use;
-    KM_CLEANUP(km_child_reply_freep)
-    Kmh__Reply *reply =
-        admit(h, NULL, error) ? km_supervisor_request(h->supervisor, &request, error) : NULL;
+    KM_TRY(call_child(backend, request, NULL, &output, error));
+    if (use->mechanism->generate_iv && take_iv(&output, use, error) != KM_BE_OK) {
+        km_wipe(output.data, output.len);
+        free(output.data);
+        return KM_BE_UNAVAILABLE;
+    }
 
-    error->rv = reply ? reply->rv : CKR_DEVICE_ERROR;
-    KM_TRY(result_of(reply));
-    if (use->mechanism->generate_iv)
-        KM_TRY(take_iv(&reply->data, use, error));
-
-    *ret = KM_TAKE(reply->data.data);
-    *ret_len = reply->data.len;
+    *ret = output;
     return KM_BE_OK;
 }
 
-/* Derives or unwraps a key. If the application may read it, the child returns its value, which is
- * stored in the built-in back end. */
-static enum km_backend_result create_from_key(struct hsm *h, Kmh__Request *request,
-                                              Kml__Metadata *metadata, Kml__Object *ret,
-                                              struct km_error *error)
+static enum km_backend_result hsm_derive(struct km_backend *backend, const Kmh__Request *request,
+                                         Kml__Object *ret, struct km_error *error)
 {
-    Kml__Attr attr = KML__ATTR__INIT;
-    Kml__Attr *secrets[] = {&attr};
-
-    attr.type = CKA_VALUE;
-    KM_TRY(create_object(h, request, NULL, metadata, NULL, ret, &attr.value, error));
-    if (attr.value.len == 0)
-        return KM_BE_OK;
-
-    enum km_backend_result result =
-        h->builtin->ops->import(h->builtin, metadata, secrets, 1, ret, error);
-    km_wipe(attr.value.data, attr.value.len);
-    free(attr.value.data);
-    return result;
-}
-
-static enum km_backend_result hsm_derive(struct km_backend *backend, const struct km_derivation *d,
-                                         Kml__Metadata *const *metadata, size_t n, Kml__Object *ret,
-                                         struct km_error *error)
-{
-    Kmh__Request request =
-        km_child_request_of(KMH__REQUEST__OP__DERIVE, d->base, d->mech, d->param);
-
-    if (!d->base || d->other || n != 1 || metadata[0]->class_ == CKO_DATA) {
+    if (!request->object || request->other || request->n_more_metadata > 0 ||
+        request->metadata->class_ == CKO_DATA) {
         km_fail_rv(error, CKR_FUNCTION_FAILED,
                    "an HSM can derive only a single key from a single HSM key");
         return KM_BE_UNSUPPORTED;
     }
 
-    return create_from_key(as_hsm(backend), &request, metadata[0], ret, error);
+    return call_child(backend, request, ret, NULL, error);
 }
 
 /* A key of the built-in back end is imported into the HSM temporarily and wrapped there. */
-static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kml__Object *with,
-                                       const Kml__Object *key, const struct km_mech *mech,
-                                       const Kmw__Mechanism *param, uint8_t **ret, size_t *ret_len,
-                                       struct km_error *error)
+static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kmh__Request *request,
+                                       ProtobufCBinaryData *ret, struct km_error *error)
 {
-    struct hsm *h = as_hsm(backend);
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__WRAP, with, mech, param);
+    Kmh__Request wrap = *request;
     KM_CLEANUP(km_secret_free) struct km_secret secrets = KM_SECRET_EMPTY;
     KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = NULL;
-    ProtobufCBinaryData wrapped = {0, NULL};
 
-    if (km_hsm_set_of(key) != 0) {
-        request.other = (Kml__Object *)key;
-    } else {
-        metadata = km_metadata_unpack(key);
+    if (km_hsm_set_of(request->other) == 0) {
+        metadata = km_metadata_unpack(request->other);
         if (!metadata)
             return KM_BE_NO_MEMORY;
 
-        KM_TRY(h->builtin->ops->reveal(h->builtin, key, &secrets, error));
-        request.data = km_bytes(secrets.data, secrets.len);
+        KM_TRY(km_backend_reveal(as_hsm(backend)->builtin, request->other, &secrets, error));
+        wrap.other = NULL;
+        wrap.metadata = metadata;
+        wrap.data = km_bytes(secrets.data, secrets.len);
     }
 
-    KM_TRY(create_object(h, &request, NULL, metadata, NULL, NULL, &wrapped, error));
-    *ret = wrapped.data;
-    *ret_len = wrapped.len;
-    return KM_BE_OK;
+    KM_TRY(call_child(backend, &wrap, NULL, ret, error));
+    return ret->len > 0 ? KM_BE_OK : refuse_reply(error);
 }
 
 /* Whether the HSM may have decrypted the wrapped key before it refused it. */
@@ -341,21 +260,15 @@ static CK_RV check_wrapped_len(const Kml__Object *with, const struct km_mech *me
                       "a wrapped key for an HSM must be %zu to %zu bytes", min, max);
 }
 
-static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__Object *with,
-                                         const struct km_mech *mech, const Kmw__Mechanism *param,
-                                         const ProtobufCBinaryData *wrapped,
-                                         Kml__Metadata *metadata, Kml__Object *ret,
-                                         struct km_error *error)
+static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kmh__Request *request,
+                                         Kml__Object *ret, struct km_error *error)
 {
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__UNWRAP, with, mech, param);
+    const struct km_mech *mech = km_mech(request->mechanism);
 
-    if (check_wrapped_len(with, mech, wrapped->len, error) != CKR_OK)
+    if (check_wrapped_len(request->object, mech, request->data.len, error) != CKR_OK)
         return KM_BE_ARG;
 
-    request.data = *wrapped;
-    enum km_backend_result result =
-        create_from_key(as_hsm(backend), &request, metadata, ret, error);
-
+    enum km_backend_result result = call_child(backend, request, ret, NULL, error);
     if (!km_unwrap_is_malleable(mech) || !may_depend_on_plaintext(result, error->rv))
         return result;
 
@@ -364,21 +277,48 @@ static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__
     return KM_BE_ARG;
 }
 
-/* A failure is harmless: a restarted child has an empty cache. */
-static void hsm_evict(struct km_backend *backend, const Kml__Object *object)
-{
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__FORGET, object, NULL, NULL);
-
-    request_result(backend, &request, &(struct km_error){0});
-}
-
-static enum km_backend_result hsm_probe(struct km_backend *backend)
+/* The supervisor checks the HSM's health, so this only reports its last result. */
+static enum km_backend_result last_health(struct km_backend *backend)
 {
     struct km_hsm_status status;
 
     km_hsm_status(backend, &status);
-
     return status.state == KM_HSM_UP ? KM_BE_OK : KM_BE_UNAVAILABLE;
+}
+
+/* --- struct km_backend_ops --- */
+
+static enum km_backend_result hsm_call(struct km_backend *backend, const Kmh__Request *request,
+                                       Kml__Object *ret_objects, ProtobufCBinaryData *ret_data,
+                                       struct km_error *error)
+{
+    const char *refusal = km_request_row(request)->hsm_refusal;
+
+    if (refusal) {
+        km_fail_rv(error, CKR_FUNCTION_FAILED, "%s", refusal);
+        return KM_BE_UNSUPPORTED;
+    }
+
+    switch (request->op) {
+    case KMH__REQUEST__OP__STATUS:
+        return last_health(backend);
+    case KMH__REQUEST__OP__USE:
+        return hsm_use(backend, request, ret_data, error);
+    case KMH__REQUEST__OP__DERIVE:
+        return hsm_derive(backend, request, ret_objects, error);
+    case KMH__REQUEST__OP__WRAP:
+        return hsm_wrap(backend, request, ret_data, error);
+    case KMH__REQUEST__OP__UNWRAP:
+        return hsm_unwrap(backend, request, ret_objects, error);
+    default:
+        return call_child(backend, request, ret_objects, ret_data, error);
+    }
+}
+
+static bool hsm_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
+                               CK_MECHANISM_INFO *ret)
+{
+    return km_supervisor_mechanism_info(as_hsm(backend)->supervisor, mech->type, ret);
 }
 
 static void hsm_close(struct km_backend *backend)
@@ -388,80 +328,10 @@ static void hsm_close(struct km_backend *backend)
 }
 
 static const struct km_backend_ops ops = {
-    .close = hsm_close,
+    .call = hsm_call,
     .mechanism_info = hsm_mechanism_info,
-    .generate = hsm_generate,
-    .import = hsm_import,
-    .reseal = hsm_reseal,
-    .use = hsm_use,
-    .derive = hsm_derive,
-    .wrap = hsm_wrap,
-    .unwrap = hsm_unwrap,
-    .evict = hsm_evict,
-    .probe = hsm_probe,
+    .close = hsm_close,
 };
-
-/* --- token objects --- */
-
-/* Sends a request whose reply contains a packed message of `type`. `ret` points to a pointer to
- * such a message. */
-static enum km_backend_result query(struct km_backend *backend, const Kmh__Request *request,
-                                    const ProtobufCMessageDescriptor *type,
-                                    ProtobufCAllocator *allocator, void *ret,
-                                    struct km_error *error)
-{
-    void **message = ret;
-    KM_CLEANUP(km_child_reply_freep)
-    Kmh__Reply *reply = km_supervisor_request(as_hsm(backend)->supervisor, request, error);
-
-    KM_TRY(result_of(reply));
-    *message = protobuf_c_message_unpack(type, allocator, reply->data.len, reply->data.data);
-    return *message ? KM_BE_OK : KM_BE_NO_MEMORY;
-}
-
-enum km_backend_result km_hsm_list(struct km_backend *backend, uint64_t after,
-                                   ProtobufCAllocator *allocator, Kmw__HsmListReply **ret,
-                                   struct km_error *error)
-{
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__LIST, NULL, NULL, NULL);
-    Kmw__HsmObject cursor = KMW__HSM_OBJECT__INIT;
-
-    cursor.handle = after;
-    request.token_object = &cursor;
-
-    return query(backend, &request, &kmw__hsm_list_reply__descriptor, allocator, ret, error);
-}
-
-enum km_backend_result km_hsm_describe(struct km_backend *backend, const Kmw__HsmAdopt *adoption,
-                                       ProtobufCAllocator *allocator, Kmh__Description **ret,
-                                       struct km_error *error)
-{
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__DESCRIBE, NULL, NULL, NULL);
-
-    request.token_object = adoption->object;
-    request.data = adoption->public_key;
-
-    return query(backend, &request, &kmh__description__descriptor, allocator, ret, error);
-}
-
-enum km_backend_result km_hsm_adopt(struct km_backend *backend, Kml__Metadata *metadata,
-                                    const ProtobufCBinaryData *locator, Kml__Object *ret,
-                                    struct km_error *error)
-{
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__ADOPT, NULL, NULL, NULL);
-
-    request.data = *locator;
-    return create_object(as_hsm(backend), &request, NULL, metadata, NULL, ret, NULL, error);
-}
-
-enum km_backend_result km_hsm_remove(struct km_backend *backend, Kmw__HsmObject *object,
-                                     struct km_error *error)
-{
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__REMOVE, NULL, NULL, NULL);
-
-    request.token_object = object;
-    return request_result(backend, &request, error);
-}
 
 /* --- status and key sets --- */
 
@@ -517,34 +387,37 @@ void km_hsm_rescan(struct km_backend *backend)
 enum km_backend_result km_hsm_retire(struct km_backend *backend,
                                      const struct km_keyset_list *listed, struct km_error *error)
 {
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__RETIRE, NULL, NULL, NULL);
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__RETIRE, NULL, NULL, NULL);
     struct km_keyset_message storage;
 
     request.listed = km_keyset_list_encode(listed, &storage);
-    return request_result(backend, &request, error);
+    return call_child(backend, &request, NULL, NULL, error);
 }
 
 enum km_backend_result km_hsm_rewrap(struct km_backend *backend, const Kml__Object *old,
                                      const Kml__Metadata *metadata, Kml__Object *ret,
                                      struct km_error *error)
 {
-    return rebuild_record(backend, KMH__REQUEST__OP__REWRAP, old, metadata, ret, error);
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__REWRAP, old, NULL, NULL);
+
+    request.metadata = (Kml__Metadata *)metadata;
+    return call_child(backend, &request, ret, NULL, error);
 }
 
 enum km_backend_result km_hsm_check_key(struct km_backend *backend, const Kml__Object *object,
                                         struct km_error *error)
 {
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__CHECK_KEY, object, NULL, NULL);
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__CHECK_KEY, object, NULL, NULL);
 
-    return request_result(backend, &request, error);
+    return call_child(backend, &request, NULL, NULL, error);
 }
 
 enum km_backend_result km_hsm_destroy(struct km_backend *backend, const Kml__Object *object,
                                       struct km_error *error)
 {
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__DESTROY, object, NULL, NULL);
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__DESTROY, object, NULL, NULL);
 
-    return km_hsm_is_native(object) ? request_result(backend, &request, error) : KM_BE_OK;
+    return km_hsm_is_native(object) ? call_child(backend, &request, NULL, NULL, error) : KM_BE_OK;
 }
 
 /* --- opening --- */

@@ -341,7 +341,7 @@ static bool begin_check(struct km_supervisor *supervisor)
  * without a reason makes the HSM unavailable at once, but is still awaited. */
 static bool check_health(struct km_supervisor *supervisor, struct km_error *error)
 {
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__STATUS, NULL, NULL, NULL);
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__STATUS, NULL, NULL, NULL);
     KM_CLEANUP(km_child_reply_freep) Kmh__Reply *reply = NULL;
     struct km_keyset_message listed;
 
@@ -442,7 +442,7 @@ static bool await_next_search(struct km_supervisor *supervisor, int64_t login_ms
 static enum km_backend_result search(struct km_supervisor *supervisor, bool is_thorough,
                                      struct km_error *error)
 {
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__RESCAN, NULL, NULL, NULL);
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__RESCAN, NULL, NULL, NULL);
     KM_CLEANUP(km_child_reply_freep) Kmh__Reply *reply = NULL;
     struct km_keyset_message listed;
     unsigned timeout_ms = is_thorough ? SEARCH_MS : OPEN_MS + supervisor->failover_ms;
@@ -483,7 +483,7 @@ static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct
 {
     unsigned n = supervisor->sessions;
     struct km_ipc_channel channels[KM_CHILD_CHANNELS_MAX];
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__MECHANISMS, NULL, NULL, NULL);
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__MECHANISMS, NULL, NULL, NULL);
     KM_CLEANUP(km_child_reply_freep) Kmh__Reply *reply = NULL;
 
     *ret_refused = false;
@@ -633,7 +633,7 @@ void km_supervisor_watch(struct km_supervisor *supervisor)
 
 void km_supervisor_rescan(struct km_supervisor *supervisor)
 {
-    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__RESCAN, NULL, NULL, NULL);
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__RESCAN, NULL, NULL, NULL);
     struct km_keyset_message listed;
 
     pthread_mutex_lock(&supervisor->lock);

@@ -111,27 +111,10 @@ static void return_channel(struct km_supervisor *supervisor, struct km_ipc_chann
     pthread_mutex_unlock(&supervisor->lock);
 }
 
-static bool is_import(const Kmh__Request *request)
-{
-    return request->op == KMH__REQUEST__OP__IMPORT || request->op == KMH__REQUEST__OP__UNWRAP;
-}
-
 /* Returns the timeout in milliseconds for any request but a key generation. */
 static unsigned timeout_of(const Kmh__Request *request)
 {
-    Kmh__Request__Op op = request->op;
-
-    /* Checking a client's RSA key takes about as long as generating one. */
-    if (is_import(request))
-        return LONG_REQUEST_MS;
-
-    /* These search the whole token. */
-    if (op == KMH__REQUEST__OP__LIST || op == KMH__REQUEST__OP__DESCRIBE)
-        return LONG_REQUEST_MS;
-
-    /* These may sign with a slow, client-supplied RSA key, or make dozens of PKCS#11 calls. */
-    if (op == KMH__REQUEST__OP__REWRAP || op == KMH__REQUEST__OP__RESEAL ||
-        op == KMH__REQUEST__OP__RETIRE)
+    if (km_request_has(request, KM_REQUEST_IS_SLOW))
         return LONG_REQUEST_MS;
     if (!request->use)
         return REQUEST_MS;
@@ -224,7 +207,7 @@ void km_supervisor_recover_abandoned(struct km_supervisor *supervisor)
 static void defer_removal(struct km_supervisor *supervisor, const Kmh__Request *request,
                           struct km_error *error)
 {
-    if (request->op != KMH__REQUEST__OP__FORGET && request->op != KMH__REQUEST__OP__DESTROY)
+    if (!km_request_has(request, KM_REQUEST_IS_DEFERRED))
         return;
 
     Kmh__Request *copy = km_message_dup(&request->base);
@@ -293,7 +276,7 @@ static bool is_delay_explained(const struct km_supervisor *supervisor, const Kmh
                                int64_t start_ms)
 {
     return km_supervisor_is_generating_slowly(supervisor) || supervisor->unblocked_ms > start_ms ||
-           (!is_import(request) && supervisor->importing_ms > start_ms);
+           (!km_request_has(request, KM_REQUEST_IMPORTS) && supervisor->importing_ms > start_ms);
 }
 
 /* Errors: as km_ipc_receive; KM_ERR_BUSY if the caller should give up although the reply may
@@ -309,7 +292,7 @@ static enum km_err exchange(struct km_supervisor *supervisor, struct km_ipc_chan
         bool is_queued = km_supervisor_has_backlog(supervisor) && waited_ms < LONG_REQUEST_MS;
         bool is_late = waited_ms >= timeout_ms;
 
-        if (is_import(request))
+        if (km_request_has(request, KM_REQUEST_IMPORTS))
             supervisor->importing_ms = km_now_ms();
         bool is_blocked = supervisor->status.is_busy ||
                           (is_late && is_delay_explained(supervisor, request, start_ms));

@@ -106,6 +106,8 @@ static enum km_flow execute_check(struct km_call *call)
         return km_call_error(call, CKR_KEY_HANDLE_INVALID, &error);
     if (result == KM_BE_REFUSED || result == KM_BE_UNSUPPORTED || result == KM_BE_DENIED)
         return km_call_error(call, CKR_FUNCTION_FAILED, &error);
+
+    error.rv = CKR_GENERAL_ERROR; /* the HSM's own code could pass for one of those above */
     KM_STEP(km_call_backend(call, result, &error));
 
     return reply_status(call);

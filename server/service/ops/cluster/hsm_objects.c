@@ -24,6 +24,7 @@
 #include "server/service/ops/operations.h"
 #include "server/store/store_trash.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 #define AUDITED_NAME_SIZE 129
@@ -103,18 +104,45 @@ static enum km_flow local_hsm_result(struct km_call *call, enum km_backend_resul
     return km_call_backend(call, result, error);
 }
 
+/* Sends a request to this server's HSM. The outputs are as in km_backend_call. */
+static enum km_flow call_hsm(struct km_call *call, const Kmh__Request *request,
+                             Kml__Object *ret_objects, ProtobufCBinaryData *ret_data)
+{
+    struct km_backend *hsm = km_router_hsm(call->service->backend);
+    struct km_error error = {0};
+    enum km_backend_result result = km_backend_call(hsm, request, ret_objects, ret_data, &error);
+
+    return local_hsm_result(call, result, &error);
+}
+
+/* As call_hsm, if the data of the reply is a packed message of `type`. `ret` points to a pointer to
+ * such a message, which the call owns. */
+static enum km_flow query_hsm(struct km_call *call, const Kmh__Request *request,
+                              const ProtobufCMessageDescriptor *type, void *ret)
+{
+    void **message = ret;
+    ProtobufCBinaryData packed = {0, NULL};
+
+    KM_STEP(call_hsm(call, request, NULL, &packed));
+    *message = protobuf_c_message_unpack(type, &call->arena.allocator, packed.len, packed.data);
+    free(packed.data);
+    return *message ? KM_FLOW_CONTINUE : km_call_backend(call, KM_BE_NO_MEMORY, NULL);
+}
+
 /* --- list --- */
 
 static enum km_flow execute_list(struct km_call *call)
 {
-    struct km_error error = {0};
     const Kmw__HsmList *in = call->in->hsm_list;
-    struct km_backend *hsm = km_router_hsm(call->service->backend);
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__LIST, NULL, NULL, NULL);
+    Kmw__HsmObject cursor = KMW__HSM_OBJECT__INIT;
     Kmw__HsmListReply *page = NULL;
 
+    cursor.handle = in->after;
+    request.token_object = &cursor;
+
     KM_STEP(require_hsm(call));
-    KM_STEP(local_hsm_result(
-        call, km_hsm_list(hsm, in->after, &call->arena.allocator, &page, &error), &error));
+    KM_STEP(query_hsm(call, &request, &kmw__hsm_list_reply__descriptor, &page));
 
     for (size_t i = 0; i < page->n_objects; i++)
         page->objects[i]->kind = kind_of(call->service, page->objects[i], in->min_age_s);
@@ -157,7 +185,7 @@ static enum km_flow prove_orphan(struct km_call *call, const Kml__CreationMark *
 
 static enum km_flow execute_remove(struct km_call *call)
 {
-    struct km_error error = {0};
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__REMOVE, NULL, NULL, NULL);
     Kmw__HsmObject *object = call->in->hsm_remove->object;
     Kml__CreationMark mark;
 
@@ -167,8 +195,8 @@ static enum km_flow execute_remove(struct km_call *call)
     else
         KM_STEP(prove_orphan(call, &mark));
 
-    KM_STEP(local_hsm_result(
-        call, km_hsm_remove(km_router_hsm(call->service->backend), object, &error), &error));
+    request.token_object = object;
+    KM_STEP(call_hsm(call, &request, NULL, NULL));
     call->outcome.is_committed = true;
     return km_call_done(call);
 }
@@ -296,9 +324,8 @@ static enum km_flow authorize_drafts(struct km_call *call)
 /* Drafts the object, followed by the public key of a private key. */
 static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret_locator)
 {
-    struct km_error error = {0};
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__DESCRIBE, NULL, NULL, NULL);
     const Kmw__HsmAdopt *in = call->in->hsm_adopt;
-    struct km_backend *hsm = km_router_hsm(call->service->backend);
     Kmh__Description *description = NULL;
 
     KM_STEP(require_hsm(call));
@@ -307,8 +334,9 @@ static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret
     Kmw__HsmObject__Kind kind = kind_of(call->service, in->object, 0 /* min_age_s */);
     KM_STEP(check_kind(call, kind));
 
-    KM_STEP(local_hsm_result(
-        call, km_hsm_describe(hsm, in, &call->arena.allocator, &description, &error), &error));
+    request.token_object = in->object;
+    request.data = in->public_key;
+    KM_STEP(query_hsm(call, &request, &kmh__description__descriptor, &description));
     KM_STEP(draft_described(call, description->object, in->object->class_));
     if (in->object->class_ == CKO_PRIVATE_KEY) {
         KM_STEP(draft_described(call, description->public_key, CKO_PUBLIC_KEY));
@@ -376,14 +404,14 @@ static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__
 static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryData *locator,
                                     Kml__Object *records, Kmw__HsmAdoptReply *out)
 {
-    struct km_error error = {0};
-    struct km_backend *hsm = km_router_hsm(call->service->backend);
+    Kmh__Request request = km_backend_request(KMH__REQUEST__OP__ADOPT, NULL, NULL, NULL);
     struct km_fingerprint *fingerprint = km_call_alloc(call, 1, sizeof(*fingerprint));
 
     KM_CHECK_MEMORY(call, fingerprint);
 
-    KM_STEP(local_hsm_result(
-        call, km_hsm_adopt(hsm, call->prepared.drafts[0], locator, &records[0], &error), &error));
+    request.metadata = call->prepared.drafts[0];
+    request.data = *locator;
+    KM_STEP(call_hsm(call, &request, &records[0], NULL));
     KM_STEP(km_call_take_records(call, KM_BE_OK, records, NULL));
 
     *fingerprint = km_fingerprint_of(call->prepared.drafts[0]->class_, records[0].metadata.data,

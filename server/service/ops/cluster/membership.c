@@ -631,10 +631,10 @@ static enum km_flow reply_with_seal_key(struct km_call *call, struct join *join)
 
     KM_CHECK_MEMORY(call, list && key);
 
-    KM_STEP(km_call_backend(call,
-                            backend->ops->mac(backend, KM_INVITATION_PURPOSE, KM_MAC_CURRENT,
-                                              nonce.data, nonce.len, key),
-                            NULL));
+    KM_STEP(km_call_backend(
+        call,
+        km_backend_mac(backend, KM_INVITATION_PURPOSE, KM_MAC_CURRENT, nonce.data, nonce.len, key),
+        NULL));
 
     out.id = join->invited.id;
     out.seal_key = km_bytes(key, SEAL_KEY_LEN);

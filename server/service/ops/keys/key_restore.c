@@ -596,7 +596,7 @@ static enum km_flow make_record(struct km_call *call, struct item *item)
         return refuse(call, item, "needs an HSM key set that is retired; use a newer backup");
 
     enum km_backend_result result =
-        backend->ops->reseal(backend, &old, item->metadata, record, &error);
+        km_backend_reseal(backend, &old, item->metadata, record, &error);
     if (result == KM_BE_BAD_RECORD && km_seal_is_hsm(&old.seal))
         return refuse(call, item, "is damaged; use another backup");
     if (result == KM_BE_BAD_RECORD)

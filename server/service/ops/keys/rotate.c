@@ -432,8 +432,8 @@ static enum km_flow import_drafts(struct km_call *call)
     size_t last = call->prepared.n_drafts - 1;
 
     enum km_backend_result result =
-        backend->ops->import(backend, call->prepared.drafts[last], call->prepared.secrets,
-                             call->prepared.n_secrets, &records[last], &error);
+        km_backend_import(backend, call->prepared.drafts[last], call->prepared.secrets,
+                          call->prepared.n_secrets, &records[last], &error);
     KM_STEP(km_call_take_records(call, result, records, &error));
 
     /* A public key has no seal. */

@@ -203,9 +203,7 @@ static void effects_of_put(struct km_call *call, struct km_effects *effects)
 
 static enum km_flow fill_randomly(struct km_call *call, uint8_t *ret, size_t len)
 {
-    struct km_backend *backend = call->service->backend;
-
-    return km_call_backend(call, backend->ops->random(backend, ret, len), NULL);
+    return km_call_backend(call, km_software_random(ret, len), NULL);
 }
 
 /* Each character takes six bits. The two values beyond the alphabet are skipped, because mapping
@@ -325,7 +323,7 @@ static enum km_flow seal_value(struct km_call *call, const Kmw__SecretFormat *fo
         KM_STEP(generate_value(call, format, &value.value));
 
     enum km_backend_result result =
-        backend->ops->import(backend, call->prepared.drafts[0], secrets, 1, ret, &error);
+        km_backend_import(backend, call->prepared.drafts[0], secrets, 1, ret, &error);
     return km_call_take_records(call, result, ret, &error);
 }
 
@@ -423,7 +421,7 @@ static enum km_flow execute_delete(struct km_call *call)
     }
 
     enum km_backend_result result =
-        backend->ops->reseal(backend, &version->record, call->prepared.drafts[0], &record, &error);
+        km_backend_reseal(backend, &version->record, call->prepared.drafts[0], &record, &error);
     KM_STEP(km_call_take_records(call, result, &record, &error));
 
     body.object = &record;

@@ -28,8 +28,6 @@
  * at least 96 random bits (SP 800-38D 8.2.2). */
 enum km_flow km_iv_generate(struct km_call *call, Kmw__Mechanism *ret)
 {
-    struct km_backend *backend = call->service->backend;
-
     *ret = *call->parsed.param;
     if (!call->parsed.param->generate_iv)
         return KM_FLOW_CONTINUE;
@@ -37,7 +35,7 @@ enum km_flow km_iv_generate(struct km_call *call, Kmw__Mechanism *ret)
     ret->iv.data = km_call_alloc(call, MAX(ret->iv.len, KM_HSM_IV_LEN), 1);
     KM_CHECK_MEMORY(call, ret->iv.data);
 
-    if (backend->ops->random(backend, ret->iv.data, ret->iv.len) != KM_BE_OK)
+    if (km_software_random(ret->iv.data, ret->iv.len) != KM_BE_OK)
         return km_call_err(call, KM_ERR_CRYPTO, "generating an IV");
     return KM_FLOW_CONTINUE;
 }
@@ -61,46 +59,57 @@ enum km_flow km_iv_reply(struct km_call *call, const Kmw__Mechanism *param, uint
 
 /* --- key uses --- */
 
-/* Fills in the back end's arguments. `param` is the storage for the mechanism. */
-static enum km_flow begin_use(struct km_call *call, Kmw__Mechanism *param, struct km_key_use *ret)
+/* What the request for a key use points to. */
+struct use_arguments {
+    Kmw__CryptoRequest use;
+    Kmw__Mechanism param;
+};
+
+/* Builds the request to the back end, which borrows `storage`. */
+static enum km_flow begin_use(struct km_call *call, struct use_arguments *storage,
+                              struct km_batched_request *ret)
 {
-    *ret = (struct km_key_use){.object = &call->resolved.keys[KM_KEY_MAIN]->record,
-                               .mech = call->parsed.mech,
-                               .request = *call->in->use};
-    ret->request.mechanism = param;
+    const Kml__Object *key = &call->resolved.keys[KM_KEY_MAIN]->record;
+    Kmw__CryptoRequest *use = &storage->use;
+
+    *use = *call->in->use;
+    use->mechanism = &storage->param;
 
     /* Only the service needs these, so they do not go to another process. */
-    ret->request.key = NULL;
-    ret->request.context_pin.len = 0;
-    ret->request.rewrap = NULL;
+    use->key = NULL;
+    use->context_pin.len = 0;
+    use->rewrap = NULL;
 
     /* A different attribute permits SIGN_RECOVER, but the computation is the same. */
-    if (ret->request.operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER)
-        ret->request.operation = KMW__CRYPTO_REQUEST__OPERATION__SIGN;
+    if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN_RECOVER)
+        use->operation = KMW__CRYPTO_REQUEST__OPERATION__SIGN;
 
-    return km_iv_generate(call, param);
+    *ret = (struct km_batched_request){
+        .request = km_backend_request(KMH__REQUEST__OP__USE, key, call->parsed.mech, NULL)};
+    ret->request.use = use;
+    return km_iv_generate(call, &storage->param);
 }
 
-static enum km_flow end_use(struct km_call *call, struct km_key_use *use)
+static enum km_flow end_use(struct km_call *call, struct km_batched_request *use)
 {
     KM_STEP(km_version_conclude(call, use->result, &use->error));
-    return km_iv_reply(call, use->request.mechanism, use->data, use->len);
+    return km_iv_reply(call, use->request.use->mechanism, use->data.data, use->data.len);
 }
 
 /* Performs the authorized operation. The pipeline rechecks the key and the login afterwards. */
 static enum km_flow use_key(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
-    struct km_key_use use;
-    Kmw__Mechanism param;
+    struct km_batched_request use;
+    struct use_arguments storage;
     size_t n_sessions;
 
-    KM_STEP(begin_use(call, &param, &use));
+    KM_STEP(begin_use(call, &storage, &use));
     KM_STEP(km_hsm_session_acquire(call, &n_sessions));
-    do
-        use.result = backend->ops->use(backend, &call->resolved.keys[KM_KEY_MAIN]->record, use.mech,
-                                       &use.request, &use.data, &use.len, &use.error);
-    while (km_version_try_next(call, use.result, &use.error));
+    do {
+        use.request.object = (Kml__Object *)&call->resolved.keys[KM_KEY_MAIN]->record;
+        use.result = km_backend_call(backend, &use.request, NULL, &use.data, &use.error);
+    } while (km_version_try_next(call, use.result, &use.error));
     km_hsm_session_release(call, n_sessions);
 
     return end_use(call, &use);
@@ -108,19 +117,19 @@ static enum km_flow use_key(struct km_call *call)
 
 void km_batch_use_keys(struct km_call *const *calls, size_t n)
 {
-    struct km_key_use uses[KM_BACKEND_BATCH_MAX];
-    Kmw__Mechanism params[KM_BACKEND_BATCH_MAX];
+    struct km_batched_request uses[KM_BACKEND_BATCH_MAX];
+    struct use_arguments storage[KM_BACKEND_BATCH_MAX];
     struct km_call *owners[KM_BACKEND_BATCH_MAX];
     size_t n_uses = 0;
 
     for (size_t i = 0; i < n; i++)
-        if (begin_use(calls[i], &params[n_uses], &uses[n_uses]) == KM_FLOW_CONTINUE)
+        if (begin_use(calls[i], &storage[n_uses], &uses[n_uses]) == KM_FLOW_CONTINUE)
             owners[n_uses++] = calls[i];
     if (n_uses == 0)
         return;
 
     struct km_backend *builtin = km_router_builtin(calls[0]->service->backend);
-    builtin->ops->use_batch(builtin, uses, n_uses);
+    builtin->ops->call_batch(builtin, uses, n_uses);
 
     for (size_t i = 0; i < n_uses; i++) {
         enum km_flow flow = end_use(owners[i], &uses[i]);
@@ -223,14 +232,13 @@ static enum km_flow parse_random(struct km_call *call)
 
 static enum km_flow execute_random(struct km_call *call)
 {
-    struct km_backend *backend = call->service->backend;
     size_t len = call->in->random->len;
     Kmw__RandomReply out = KMW__RANDOM_REPLY__INIT;
     uint8_t *data = km_call_alloc(call, len, 1);
 
     KM_CHECK_MEMORY(call, data);
 
-    KM_STEP(km_call_backend(call, backend->ops->random(backend, data, len), NULL));
+    KM_STEP(km_call_backend(call, km_software_random(data, len), NULL));
 
     out.data = km_bytes(data, len);
     return km_call_reply(call, &out.base);

@@ -100,19 +100,14 @@ static enum km_flow execute_derive(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
     const struct km_resolved_object *other = call->resolved.keys[KM_KEY_OTHER];
-    const struct km_derivation derivation = {
-        .base = &call->resolved.keys[KM_KEY_MAIN]->record,
-        .other = other ? &other->record : NULL,
-        .mech = call->parsed.mech,
-        .param = call->parsed.param,
-        .data_len = call->prepared.data_len,
-    };
+    Kmh__Request request = km_drafts_request(call, KMH__REQUEST__OP__DERIVE);
     Kml__Object records[KM_DRAFTS_MAX];
     struct km_error error = {0};
 
-    enum km_backend_result result = backend->ops->derive(
-        backend, &derivation, call->prepared.drafts, call->prepared.n_drafts, records, &error);
+    request.other = other ? (Kml__Object *)&other->record : NULL;
+    request.data_len = call->prepared.data_len;
 
+    enum km_backend_result result = km_backend_call(backend, &request, records, NULL, &error);
     KM_STEP(km_call_take_records(call, result, records, &error));
     return km_drafts_publish(call, records);
 }

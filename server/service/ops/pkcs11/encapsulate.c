@@ -35,13 +35,13 @@ static enum km_flow prepare_encapsulate(struct km_call *call)
 static enum km_flow execute_encapsulate(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
+    const Kmh__Request request = km_drafts_request(call, KMH__REQUEST__OP__ENCAPSULATE);
     Kml__Object record = KML__OBJECT__INIT;
     ProtobufCBinaryData ciphertext = {0, NULL};
     struct km_error error = {0};
 
-    enum km_backend_result result = backend->ops->encapsulate(
-        backend, &call->resolved.keys[KM_KEY_MAIN]->record, call->parsed.mech, call->parsed.param,
-        call->prepared.drafts[0], &record, &ciphertext.data, &ciphertext.len, &error);
+    enum km_backend_result result =
+        km_backend_call(backend, &request, &record, &ciphertext, &error);
     bool has_ciphertext = km_call_own(call, ciphertext.data, ciphertext.len);
 
     KM_STEP(km_call_take_records(call, result, &record, &error));
@@ -91,14 +91,15 @@ static void effects_of_decapsulate(struct km_call *call, struct km_effects *effe
 static enum km_flow execute_decapsulate(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
+    Kmh__Request request = km_drafts_request(call, KMH__REQUEST__OP__DECAPSULATE);
     Kml__Object record = KML__OBJECT__INIT;
     struct km_error error = {0};
 
+    request.data = call->in->key_decapsulate->ciphertext;
+
     size_t n_sessions;
     KM_STEP(km_hsm_session_acquire(call, &n_sessions));
-    enum km_backend_result result = backend->ops->decapsulate(
-        backend, &call->resolved.keys[KM_KEY_MAIN]->record, call->parsed.mech, call->parsed.param,
-        &call->in->key_decapsulate->ciphertext, call->prepared.drafts[0], &record, &error);
+    enum km_backend_result result = km_backend_call(backend, &request, &record, NULL, &error);
     km_hsm_session_release(call, n_sessions);
 
     KM_STEP(km_call_take_records(call, result, &record, &error));

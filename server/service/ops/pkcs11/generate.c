@@ -21,18 +21,24 @@ static enum km_backend_result call_backend(struct km_call *call, Kml__Object *re
                                            struct km_error *error)
 {
     struct km_backend *backend = call->service->backend;
-    const struct km_derivation from_password = {.mech = call->parsed.mech,
-                                                .param = call->parsed.param};
     Kml__Metadata **drafts = call->prepared.drafts;
+    size_t last = call->prepared.n_drafts - 1;
+    Kmh__Request request =
+        km_backend_request(KMH__REQUEST__OP__GENERATE, NULL, call->parsed.mech, NULL);
+    Kml__Object made[2];
 
     if (call->parsed.mech->scheme == KM_MS_PBKDF2)
-        return backend->ops->derive(backend, &from_password, drafts, 1, records, error);
-    if (call->prepared.n_drafts == 1)
-        return backend->ops->generate(backend, call->parsed.mech, NULL, drafts[0], NULL, records,
-                                      error);
+        request = km_backend_request(KMH__REQUEST__OP__DERIVE, NULL, call->parsed.mech,
+                                     call->parsed.param);
 
-    return backend->ops->generate(backend, call->parsed.mech, drafts[0], drafts[1], &records[0],
-                                  &records[1], error);
+    /* The public key is the first draft of a pair, but its record comes second. */
+    request.metadata = drafts[last];
+    request.public_metadata = last > 0 ? drafts[0] : NULL;
+    KM_TRY(km_backend_call(backend, &request, made, NULL, error));
+
+    for (size_t i = 0; i <= last; i++)
+        records[i] = made[last - i];
+    return KM_BE_OK;
 }
 
 static enum km_flow generate_and_publish(struct km_call *call)

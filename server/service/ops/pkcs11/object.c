@@ -42,15 +42,14 @@ static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
 
     if (call->prepared.n_secrets > 0) {
         struct km_backend *importer = backend_for_import(call);
-        enum km_backend_result result = importer->ops->import(
+        enum km_backend_result result = km_backend_import(
             importer, metadata, call->prepared.secrets, call->prepared.n_secrets, ret, &error);
         return km_call_take_records(call, result, ret, &error);
     }
 
     if (source && source->record.seal.len > 0 && !is_value_cleared)
         return km_call_take_records(
-            call, backend->ops->reseal(backend, &source->record, metadata, ret, &error), ret,
-            &error);
+            call, km_backend_reseal(backend, &source->record, metadata, ret, &error), ret, &error);
 
     if (metadata->is_session)
         return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,

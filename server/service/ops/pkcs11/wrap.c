@@ -49,18 +49,19 @@ static enum km_flow execute_wrap(struct km_call *call)
     struct km_backend *backend = call->service->backend;
     const Kml__Object *wrapping_key = &call->resolved.keys[KM_KEY_MAIN]->record;
     const Kml__Object *key = &call->resolved.keys[KM_KEY_TARGET]->record;
-    uint8_t *data = NULL;
-    size_t len = 0;
+    ProtobufCBinaryData wrapped = {0, NULL};
     struct km_error error = {0};
     Kmw__Mechanism param;
 
     KM_STEP(km_iv_generate(call, &param));
 
-    enum km_backend_result result = backend->ops->wrap(
-        backend, wrapping_key, key, call->parsed.mech, &param, &data, &len, &error);
+    Kmh__Request request =
+        km_backend_request(KMH__REQUEST__OP__WRAP, wrapping_key, call->parsed.mech, &param);
+    request.other = (Kml__Object *)key;
 
-    KM_STEP(km_call_backend(call, result, &error));
-    return km_iv_reply(call, &param, data, len);
+    KM_STEP(
+        km_call_backend(call, km_backend_call(backend, &request, NULL, &wrapped, &error), &error));
+    return km_iv_reply(call, &param, wrapped.data, wrapped.len);
 }
 
 KM_DEFINE_OP(km_op_key_wrap, effects_of_wrap, .parse = parse_wrap, .prepare = km_version_select,
@@ -117,12 +118,12 @@ static enum km_flow execute_unwrap(struct km_call *call)
 
     size_t n_sessions;
     KM_STEP(km_hsm_session_acquire(call, &n_sessions));
-    do
-        result = backend->ops->unwrap(backend, &call->resolved.keys[KM_KEY_MAIN]->record,
-                                      call->parsed.mech, call->parsed.param,
-                                      &call->in->key_unwrap->wrapped, call->prepared.drafts[0],
-                                      &record, &error);
-    while (km_version_try_next(call, result, &error));
+    do {
+        Kmh__Request request = km_drafts_request(call, KMH__REQUEST__OP__UNWRAP);
+
+        request.data = call->in->key_unwrap->wrapped;
+        result = km_backend_call(backend, &request, &record, NULL, &error);
+    } while (km_version_try_next(call, result, &error));
     km_hsm_session_release(call, n_sessions);
 
     KM_STEP(km_version_conclude(call, result, &error));
