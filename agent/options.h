@@ -6,7 +6,7 @@
 
 #include "agent/kmip/listener.h"
 #include "common/util/options.h"
-#include "libclient/status.h"
+#include "common/program/status.h"
 
 struct agent_options {
     const char *address; /* NULL: Vault's API is off */

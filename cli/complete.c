@@ -72,7 +72,7 @@ static void offer_labels(struct key_template *template)
         body.template_ = &template->message;
         body.by_key = true;
         request.token = token->id;
-        if (cluster_call(cluster_connect(), &request, &reply) != CLI_OK)
+        if (CLI_LOGGED(cluster_try_call, cluster_connect(), &request, &reply) != CLI_OK)
             return;
 
         for (size_t k = 0; k < reply->key_list->n_keys; k++) {

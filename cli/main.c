@@ -6,6 +6,7 @@
 
 #include "cli/commands.h"
 
+#include "cli/client/cluster.h"
 #include "cli/pki/admin_key.h"
 #include "common/program/process.h"
 #include "cli/core/pin.h"
@@ -73,8 +74,10 @@ static enum cli_exit run(int n, char **words)
     const struct cli_command *command = cli_find_command(n, words);
     if (command && (command->flags & CLI_IS_PROGRAM))
         return execute_program(command, words);
-    if (command)
+    if (command) {
+        cluster_apply_options(command);
         return cli_run_with_secure_heap(command, n, words);
+    }
     if (n > 1 && is_help(words[1]))
         return print_help(1, words);
     if (n > 1 || !cli_has_subcommands(words[0]))

@@ -162,6 +162,7 @@ common_libkmtools_la_SOURCES = \
 	common/program/invisible.h \
 	common/program/process.c \
 	common/program/process.h \
+	common/program/status.h \
 	common/program/times.c \
 	common/program/times.h \
 	common/program/values.c \

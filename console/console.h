@@ -10,7 +10,7 @@
 #include "common/program/values.h"
 #include "common/util/identity.h"
 #include "console/options.h"
-#include "libclient/status.h"
+#include "common/program/status.h"
 
 struct console {
     struct console_options options;

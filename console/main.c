@@ -56,7 +56,7 @@ static enum cli_exit generate_token(struct km_secret *ret)
     uint8_t random[TOKEN_LEN];
 
     if (km_secret_new(ret, KM_HEX_SIZE(TOKEN_LEN)) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
+        return KM_LOG_FAILURE(CLI_FAILED, KM_SECRET_NO_MEMORY);
     if (RAND_priv_bytes(random, sizeof(random)) != 1)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot generate a token: OpenSSL has no random bytes");
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Turns the failure of a request into a status and one message: the cause, a remedy, and in
- * brackets what finds the audit record. No state; any thread.
+ * Sends a request, and turns its failure into a code and one message: the cause, a remedy, and in
+ * brackets what finds the audit record. Any thread.
  */
 #include "libclient/call.h"
 
@@ -33,13 +33,17 @@ static const struct {
     {CKR_KEYMOOT_VERSION_MISMATCH, "see `keymoot secret history`"},
 };
 
-static const enum cli_exit statuses[] = {
-    [KMW__REPLY__FAILURE__OTHER] = CLI_REFUSED,
-    [KMW__REPLY__FAILURE__NOT_FOUND] = CLI_NOT_FOUND,
-    [KMW__REPLY__FAILURE__CONFLICT] = CLI_CONFLICT,
-    [KMW__REPLY__FAILURE__DENIED] = CLI_DENIED,
-    [KMW__REPLY__FAILURE__WRONG_PIN] = CLI_WRONG_PIN,
-    [KMW__REPLY__FAILURE__PENDING] = CLI_PENDING,
+/* What the CK_RV of a refusal objects to. */
+enum objection { TO_OTHER, TO_ACTION, TO_DATA, N_OBJECTIONS };
+
+/* The codes of refusals, by their kind and their objection. */
+static const enum km_err refusal_codes[][N_OBJECTIONS] = {
+    [KMW__REPLY__FAILURE__OTHER] = {KM_ERR_REFUSED, KM_ERR_PROHIBITED, KM_ERR_ARG},
+    [KMW__REPLY__FAILURE__NOT_FOUND] = {KM_ERR_NOT_FOUND, KM_ERR_NOT_FOUND, KM_ERR_NOT_FOUND},
+    [KMW__REPLY__FAILURE__CONFLICT] = {KM_ERR_EXISTS, KM_ERR_NAME_TAKEN, KM_ERR_NAME_TAKEN},
+    [KMW__REPLY__FAILURE__DENIED] = {KM_ERR_NO_ACCESS, KM_ERR_DENIED, KM_ERR_ALGORITHM},
+    [KMW__REPLY__FAILURE__WRONG_PIN] = {KM_ERR_WRONG_PIN, KM_ERR_WRONG_PIN, KM_ERR_WRONG_PIN},
+    [KMW__REPLY__FAILURE__PENDING] = {KM_ERR_PENDING, KM_ERR_PENDING, KM_ERR_PENDING},
 };
 
 /* The results that commands rely on. A server may be hostile, so each reply is checked. */
@@ -79,20 +83,22 @@ static const struct {
 
 /* Failures to get a reply. */
 static const struct {
+    enum km_err cause;
     enum km_err err;
-    enum cli_exit code;
     const char *advice;
 } failures[] = {
-    {KM_ERR_TIMEOUT, CLI_UNREACHABLE, CHECK_SERVERS},
-    {KM_ERR_NET, CLI_UNREACHABLE, CHECK_SERVERS},
-    {KM_ERR_NOT_LEADER, CLI_UNREACHABLE,
+    {KM_ERR_TIMEOUT, KM_ERR_NET, CHECK_SERVERS},
+    {KM_ERR_NET, KM_ERR_NET, CHECK_SERVERS},
+    {KM_ERR_NOT_LEADER, KM_ERR_NET,
      "check that a majority of the voters are running and can reach each other"},
-    {KM_ERR_UNDECIDED, CLI_UNREACHABLE,
+    {KM_ERR_UNDECIDED, KM_ERR_NET,
      "the change may still take effect; if a server is down, retry with a longer --timeout"},
-    {KM_ERR_TLS, CLI_FAILED, "check the certificate and the CA with `keymoot pki show`"},
-    {KM_ERR_IDENTITY, CLI_FAILED,
+    {KM_ERR_TLS, KM_ERR_TLS, "check the certificate and the CA with `keymoot pki show`"},
+    {KM_ERR_IDENTITY, KM_ERR_TLS,
      "check with `keymoot pki show` that the servers belong to this cluster"},
 };
+
+struct call_hooks call_hooks;
 
 bool cluster_has_role(struct km_client *client, enum km_role role)
 {
@@ -112,10 +118,10 @@ bool cluster_is_workload(struct km_client *client)
     return is_workload;
 }
 
-static enum cli_exit describe_failure(enum km_err err, const char *causes, struct km_error *error)
+static enum km_err describe_failure(enum km_err err, const char *causes, struct km_error *error)
 {
     for (size_t i = 0; i < KM_COUNT(failures); i++) {
-        if (failures[i].err != err)
+        if (failures[i].cause != err)
             continue;
 
         km_error_set(error, "no reply from the cluster: %.700s; %s",
@@ -123,18 +129,17 @@ static enum cli_exit describe_failure(enum km_err err, const char *causes, struc
         if (error)
             snprintf(error->request.remedy, sizeof(error->request.remedy), "%s",
                      failures[i].advice);
-        return failures[i].code;
+        return failures[i].err;
     }
 
-    return CALL_FAILURE(CLI_FAILED, error, "cannot send the request: %s", km_err_text(err));
+    return km_fail(error, KM_ERR_IO, "cannot send the request: %s", km_err_text(err));
 }
 
 /* Returns what the command adds to the server's remedy, or NULL. */
-static const char *remedy_for(const Kmw__Request *sent, const Kmw__Reply *reply,
-                              const char *approval_remedy)
+static const char *remedy_for(const Kmw__Request *sent, const Kmw__Reply *reply)
 {
-    if (reply->approval_id != 0 && approval_remedy)
-        return approval_remedy;
+    if (reply->approval_id != 0 && call_hooks.approval_remedy)
+        return call_hooks.approval_remedy;
     if (reply->is_wrong_role)
         return "use --context with one from `keymoot context list`, or --config";
     if (reply->remedy[0] != '\0')
@@ -151,10 +156,10 @@ static const char *remedy_for(const Kmw__Request *sent, const Kmw__Reply *reply,
 }
 
 static void describe_refusal(const Kmw__Request *sent, const Kmw__Reply *reply,
-                             const char *approval_remedy, struct km_error *error)
+                             struct km_error *error)
 {
     struct km_failed_request *request = &error->request;
-    const char *remedy = remedy_for(sent, reply, approval_remedy);
+    const char *remedy = remedy_for(sent, reply);
 
     if (reply->reason[0] != '\0')
         km_fail_rv(error, reply->rv, "%.400s", reply->reason);
@@ -168,11 +173,59 @@ static void describe_refusal(const Kmw__Request *sent, const Kmw__Reply *reply,
     snprintf(request->remedy, sizeof(request->remedy), "%s", remedy ? remedy : reply->remedy);
 }
 
-static enum cli_exit status_of_refusal(const Kmw__Reply *reply)
+static enum objection objection_of(CK_RV rv)
 {
+    switch (rv) {
+    case CKR_ACTION_PROHIBITED:
+    case CKR_ATTRIBUTE_SENSITIVE:
+    case CKR_DEVICE_MEMORY:
+    case CKR_FUNCTION_NOT_SUPPORTED:
+    case CKR_FUNCTION_REJECTED:
+    case CKR_KEY_FUNCTION_NOT_PERMITTED:
+    case CKR_KEY_HANDLE_INVALID:
+    case CKR_OBJECT_HANDLE_INVALID:
+    case CKR_TEMPLATE_INCONSISTENT:
+    case CKR_TOKEN_WRITE_PROTECTED:
+        return TO_ACTION;
+    case CKR_AEAD_DECRYPT_FAILED:
+    case CKR_ARGUMENTS_BAD:
+    case CKR_ATTRIBUTE_VALUE_INVALID:
+    case CKR_CURVE_NOT_SUPPORTED:
+    case CKR_DATA_LEN_RANGE:
+    case CKR_ENCRYPTED_DATA_INVALID:
+    case CKR_ENCRYPTED_DATA_LEN_RANGE:
+    case CKR_KEY_SIZE_RANGE:
+    case CKR_KEY_TYPE_INCONSISTENT:
+    case CKR_MECHANISM_INVALID:
+    case CKR_MECHANISM_PARAM_INVALID:
+    case CKR_TEMPLATE_INCOMPLETE:
+        return TO_DATA;
+    default:
+        return TO_OTHER;
+    }
+}
+
+static enum km_err refusal_of(const Kmw__Reply *reply)
+{
+    size_t kind = reply->failure;
+
     if (reply->rv == CKR_DEVICE_ERROR)
-        return CLI_UNREACHABLE;
-    return (size_t)reply->failure < KM_COUNT(statuses) ? statuses[reply->failure] : CLI_REFUSED;
+        return KM_ERR_NET;
+    if (kind >= KM_COUNT(refusal_codes)) /* from a later release */
+        kind = KMW__REPLY__FAILURE__OTHER;
+    if (kind == KMW__REPLY__FAILURE__NOT_FOUND && reply->rv == CKR_TOKEN_NOT_PRESENT)
+        return KM_ERR_NO_TOKEN;
+    return refusal_codes[kind][objection_of(reply->rv)];
+}
+
+bool cluster_is_refusal(enum km_err err)
+{
+    for (size_t kind = 0; kind < KM_COUNT(refusal_codes); kind++)
+        for (size_t i = 0; i < N_OBJECTIONS; i++)
+            if (refusal_codes[kind][i] == err)
+                return true;
+
+    return err == KM_ERR_NO_TOKEN;
 }
 
 static void add_reference(uint64_t id, struct km_error *error)
@@ -189,26 +242,25 @@ void cluster_free_reply(Kmw__Reply **reply)
     kmw__reply__free_unpacked(*reply, NULL);
 }
 
-static enum cli_exit check_reply(const Kmw__Request *request, const Kmw__Reply *reply,
-                                 const char *approval_remedy, struct km_error *error)
+static enum km_err check_reply(const Kmw__Request *request, const Kmw__Reply *reply,
+                               struct km_error *error)
 {
     if (reply->rv != CKR_OK && error)
-        describe_refusal(request, reply, approval_remedy, error);
+        describe_refusal(request, reply, error);
     if (reply->rv != CKR_OK)
-        return status_of_refusal(reply);
+        return refusal_of(reply);
     if (request->dry_run && request->op_case != KMW__REQUEST__OP_HSM_ADOPT) /* it has no result */
-        return CLI_OK;
+        return KM_OK;
 
     for (size_t i = 0; i < KM_COUNT(results); i++)
         if (results[i].op == request->op_case && results[i].result != reply->result_case)
-            return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
+            return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 
-    return CLI_OK;
+    return KM_OK;
 }
 
-enum cli_exit call_send(struct km_client *client, Kmw__Request *request,
-                        const char *approval_remedy, Kmw__Reply **ret, uint64_t *ret_approval,
-                        struct km_error *error)
+static enum km_err send_request(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
+                                struct km_error *error)
 {
     struct km_error causes = {0};
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
@@ -216,18 +268,43 @@ enum cli_exit call_send(struct km_client *client, Kmw__Request *request,
     if (error)
         error->request = (struct km_failed_request){0};
 
-    enum km_err err = km_client_try_call(client, request, true /* retryable */, &reply, &causes);
-    enum cli_exit code = err ? describe_failure(err, causes.reason, error)
-                             : check_reply(request, reply, approval_remedy, error);
+    enum km_err cause = km_client_try_call(client, request, true /* retryable */, &reply, &causes);
+    enum km_err err =
+        cause ? describe_failure(cause, causes.reason, error) : check_reply(request, reply, error);
 
-    assert(code != CLI_OK || reply);
-    if (code != CLI_OK && error && (reply || err == KM_ERR_UNDECIDED))
+    assert(err || reply);
+    if (err && error && (reply || cause == KM_ERR_UNDECIDED))
         add_reference(request->id, error);
 
-    *ret_approval = reply ? reply->approval_id : 0;
-    if (code == CLI_OK && ret)
+    if (!err && ret)
         *ret = KM_TAKE(reply);
-    return code;
+    return err;
+}
+
+enum km_err cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
+                             struct km_error *error)
+{
+    if (call_hooks.wrap)
+        return call_hooks.wrap(send_request, client, request, ret, error);
+    return send_request(client, request, ret, error);
+}
+
+enum km_err cluster_try_register(struct km_client *client, Kmw__Change *ret, struct km_error *error)
+{
+    Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+
+    kmw__change__init(ret);
+    if (call_hooks.is_dry_run_due)
+        return KM_OK;
+
+    KM_TRY(cluster_try_call(client, &request, &reply, error));
+
+    ret->session = reply->client_register->session;
+    ret->history = reply->history;
+    ret->number = 1;
+    return KM_OK;
 }
 
 bool cluster_is_same_error(const struct km_error *a, const struct km_error *b)
@@ -243,8 +320,8 @@ bool cluster_is_same_error(const struct km_error *a, const struct km_error *b)
     return memcmp(a->reason, b->reason, len) == 0;
 }
 
-enum cli_exit call_find_token(call_fn call, struct km_client *client, const char *label,
-                              Kmw__Reply **ret_reply, Kmw__TokenInfo **ret, struct km_error *error)
+enum km_err call_find_token(struct km_client *client, const char *label, Kmw__Reply **ret_reply,
+                            Kmw__TokenInfo **ret, struct km_error *error)
 {
     Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
@@ -253,7 +330,7 @@ enum cli_exit call_find_token(call_fn call, struct km_client *client, const char
     size_t n = 0;
 
     body.wanted_label = (char *)label;
-    KM_TRY(call(client, &request, &reply, error));
+    KM_TRY(cluster_try_call(client, &request, &reply, error));
 
     for (size_t i = 0; i < reply->token_list->n_tokens; i++) {
         Kmw__TokenInfo *token = reply->token_list->tokens[i];
@@ -264,14 +341,14 @@ enum cli_exit call_find_token(call_fn call, struct km_client *client, const char
     }
 
     if (n == 0)
-        return CALL_FAILURE(CLI_NOT_FOUND, error,
-                            "there is no token '%s', or the policy hides it from this identity; "
-                            "see `keymoot token list`",
-                            label);
+        return km_fail(error, KM_ERR_NO_TOKEN,
+                       "there is no token '%s', or the policy hides it from this identity; "
+                       "see `keymoot token list`",
+                       label);
     if (n > 1)
-        return CALL_FAILURE(CLI_REFUSED, error, "more than one token has the label '%s'", label);
+        return km_fail(error, KM_ERR_REFUSED, "more than one token has the label '%s'", label);
 
     *ret_reply = KM_TAKE(reply);
     *ret = found;
-    return CLI_OK;
+    return KM_OK;
 }

@@ -113,20 +113,22 @@ void key_list_free(struct key_list *list)
     *list = (struct key_list){0};
 }
 
-static enum cli_exit fetch_page(const struct key_source *source, Kmw__Request *request,
-                                Kmw__Reply **ret, struct km_error *error)
+static enum km_err fetch_page(const struct key_source *source, Kmw__Request *request,
+                              Kmw__Reply **ret, struct km_error *error)
 {
-    assert(source->login || source->call);
+    assert(source->login || source->client);
 
-    if (!source->login)
+    if (source->call)
         return source->call(source->client, request, ret, error);
+    if (!source->login)
+        return cluster_try_call(source->client, request, ret, error);
     if (source->client)
         return login_try_read_at(source->login, source->client, request, ret, error);
     return login_try_call(source->login, request, false /* is_change */, ret, error);
 }
 
-enum cli_exit key_try_find_at(const struct key_source *source, const struct key_selector *selector,
-                              struct key_list *ret, struct km_error *error)
+enum km_err key_try_find_at(const struct key_source *source, const struct key_selector *selector,
+                            struct key_list *ret, struct km_error *error)
 {
     Kmw__KeyList list = KMW__KEY_LIST__INIT;
     Kmw__Request request = km_request_of(&list.base);
@@ -134,7 +136,7 @@ enum cli_exit key_try_find_at(const struct key_source *source, const struct key_
     uint8_t id[KEY_ID_MAX];
 
     if (!build_template(selector, &template, id, error))
-        return CLI_USAGE;
+        return KM_ERR_USAGE;
 
     list.template_ = &template.message;
     list.by_key = selector->is_by_key;
@@ -144,36 +146,36 @@ enum cli_exit key_try_find_at(const struct key_source *source, const struct key_
 
     do {
         Kmw__Reply *reply = NULL;
-        enum cli_exit code = fetch_page(source, &request, &reply, error);
+        enum km_err err = fetch_page(source, &request, &reply, error);
 
-        if (code == CLI_OK && !add_page(ret, reply)) {
+        if (err == KM_OK && !add_page(ret, reply)) {
             cluster_free_reply(&reply);
             km_fail_rv(error, CKR_HOST_MEMORY, "out of memory");
-            code = CLI_FAILED;
+            err = KM_ERR_NOMEM;
         }
 
-        if (code != CLI_OK) {
+        if (err != KM_OK) {
             key_list_free(ret);
-            return code;
+            return err;
         }
 
         list.after = reply->key_list->next;
     } while (list.after.len > 0);
 
-    return CLI_OK;
+    return KM_OK;
 }
 
-enum cli_exit key_try_find_in(call_fn call, struct km_client *client, ProtobufCBinaryData token,
-                              const struct key_selector *selector, struct key_list *ret,
-                              struct km_error *error)
+enum km_err key_try_find_in(struct km_client *client, ProtobufCBinaryData token,
+                            const struct key_selector *selector, struct key_list *ret,
+                            struct km_error *error)
 {
-    const struct key_source source = {.call = call, .client = client, .token = token};
+    const struct key_source source = {.client = client, .token = token};
 
     return key_try_find_at(&source, selector, ret, error);
 }
 
-enum cli_exit key_try_find(struct login *login, const struct key_selector *selector,
-                           struct key_list *ret, struct km_error *error)
+enum km_err key_try_find(struct login *login, const struct key_selector *selector,
+                         struct key_list *ret, struct km_error *error)
 {
     return key_try_find_at(&(struct key_source){.login = login}, selector, ret, error);
 }

@@ -39,28 +39,28 @@ struct key_list {
 };
 
 /* Appends the keys that match `selector` to the list `ret`, in the server's order. Free the list
- * with key_list_free. Errors: as login_try_call; CLI_USAGE for an invalid id. */
-enum cli_exit key_try_find(struct login *login, const struct key_selector *selector,
-                           struct key_list *ret, struct km_error *error);
+ * with key_list_free. Errors: as login_try_call; KM_ERR_USAGE for an invalid id. */
+enum km_err key_try_find(struct login *login, const struct key_selector *selector,
+                         struct key_list *ret, struct km_error *error);
 
 /* As key_try_find, without a login, in the token with the id `token`. */
-enum cli_exit key_try_find_in(call_fn call, struct km_client *client, ProtobufCBinaryData token,
-                              const struct key_selector *selector, struct key_list *ret,
-                              struct km_error *error);
+enum km_err key_try_find_in(struct km_client *client, ProtobufCBinaryData token,
+                            const struct key_selector *selector, struct key_list *ret,
+                            struct km_error *error);
 
-/* Where keys are listed: through `login` or, if that is NULL, with `call` in the token with the id
- * `token`. `client` sends the requests, and may be NULL for that of the login. */
+/* Where keys are listed: through `login` or, if that is NULL, in the token with the id `token`.
+ * `client` sends the requests, and may be NULL for that of the login. */
 struct key_source {
     struct login *login;
-    call_fn call;
+    call_fn call; /* without a login: limits the requests to cluster_try_call; it may be NULL */
     struct km_client *client;
     ProtobufCBinaryData token;
     const char *token_label; /* without a login, for key_match */
 };
 
 /* As key_try_find, from any source. */
-enum cli_exit key_try_find_at(const struct key_source *source, const struct key_selector *selector,
-                              struct key_list *ret, struct km_error *error);
+enum km_err key_try_find_at(const struct key_source *source, const struct key_selector *selector,
+                            struct key_list *ret, struct km_error *error);
 
 /* Returns the key's label or, if it has none, that of its certificate (borrowed). */
 ProtobufCBinaryData key_name_of(const Kmw__KeyInfo *key);

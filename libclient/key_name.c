@@ -38,12 +38,12 @@ static bool has_key_of(const struct key_list *list, const Kmw__KeyInfo *certific
 }
 
 /* Adds the key that `certificate` belongs to, if there is one and the list lacks it. */
-static enum cli_exit add_key_of(const struct key_source *source, struct key_selector selector,
-                                const Kmw__KeyInfo *certificate, struct key_list *list,
-                                struct km_error *error)
+static enum km_err add_key_of(const struct key_source *source, struct key_selector selector,
+                              const Kmw__KeyInfo *certificate, struct key_list *list,
+                              struct km_error *error)
 {
     if (km_bytes_equal(certificate->series, certificate->id) || has_key_of(list, certificate))
-        return CLI_OK;
+        return KM_OK;
 
     selector.label = NULL;
     selector.label_bytes = (ProtobufCBinaryData){0};
@@ -53,9 +53,9 @@ static enum cli_exit add_key_of(const struct key_source *source, struct key_sele
 
 /* Java and NSS name a key by the label of its certificate. Certificates that they no longer find
  * count only if nothing else has the name, as when the current version has none yet. */
-static enum cli_exit match_certificates(const struct key_source *source,
-                                        const struct key_selector *selector, struct key_list *list,
-                                        struct km_error *error)
+static enum km_err match_certificates(const struct key_source *source,
+                                      const struct key_selector *selector, struct key_list *list,
+                                      struct km_error *error)
 {
     const struct key_selector by_label = {
         .label = selector->label, .label_bytes = selector->label_bytes, .wants_certificates = true};
@@ -71,35 +71,34 @@ static enum cli_exit match_certificates(const struct key_source *source,
     }
 
     if (has_live_key(list))
-        return CLI_OK;
+        return KM_OK;
 
     for (size_t i = 0; i < certificates.n; i++)
         KM_TRY(add_key_of(source, *selector, certificates.keys[i], list, error));
-    return CLI_OK;
+    return KM_OK;
 }
 
-static enum cli_exit match_label(const struct key_source *source,
-                                 const struct key_selector *selector, struct key_list *list,
-                                 struct km_error *error)
+static enum km_err match_label(const struct key_source *source, const struct key_selector *selector,
+                               struct key_list *list, struct km_error *error)
 {
     KM_TRY(key_try_find_at(source, selector, list, error));
     if (selector->wants_secrets || selector->wants_certificates)
-        return CLI_OK;
+        return KM_OK;
 
     /* A client without the PIN can add a certificate, which must not stop the use of a key. */
     if (selector->needs_private_keys && has_live_key(list))
-        return CLI_OK;
+        return KM_OK;
     return match_certificates(source, selector, list, error);
 }
 
-static enum cli_exit match_escaped(const struct key_source *source, struct key_selector selector,
-                                   struct key_list *list, struct km_error *error)
+static enum km_err match_escaped(const struct key_source *source, struct key_selector selector,
+                                 struct key_list *list, struct km_error *error)
 {
     uint8_t label[KM_LISTED_LABEL_MAX];
 
     selector.label_bytes = km_bytes(label, km_label_unescape(selector.label, label));
     selector.label = NULL;
-    return selector.label_bytes.len > 0 ? match_label(source, &selector, list, error) : CLI_OK;
+    return selector.label_bytes.len > 0 ? match_label(source, &selector, list, error) : KM_OK;
 }
 
 static const char *token_of(const struct key_source *source)
@@ -108,8 +107,8 @@ static const char *token_of(const struct key_source *source)
 }
 
 /* Fills the empty list with those objects that `search` finds and that have the name. */
-static enum cli_exit find_named(const struct key_source *source, struct key_selector search,
-                                const char *name, struct key_list *list, struct km_error *error)
+static enum km_err find_named(const struct key_source *source, struct key_selector search,
+                              const char *name, struct key_list *list, struct km_error *error)
 {
     size_t n = 0;
 
@@ -121,18 +120,18 @@ static enum cli_exit find_named(const struct key_source *source, struct key_sele
             list->keys[n++] = list->keys[i];
 
     list->n = n;
-    return CLI_OK;
+    return KM_OK;
 }
 
-static enum cli_exit match_uri(const struct key_source *source, struct key_selector *selector,
-                               struct key_list *list, struct km_error *error)
+static enum km_err match_uri(const struct key_source *source, struct key_selector *selector,
+                             struct key_list *list, struct km_error *error)
 {
     struct key_selector search = *selector;
     char id[KM_HEX_SIZE(KEY_ID_MAX)];
     struct key_uri uri;
 
     if (!key_uri_parse(selector->label, &uri))
-        return CLI_OK;
+        return KM_OK;
 
     search.label_bytes = km_bytes(uri.label, uri.label_len);
     if (uri.id_len > 0 && !search.id)
@@ -140,11 +139,11 @@ static enum cli_exit match_uri(const struct key_source *source, struct key_selec
 
     KM_TRY(find_named(source, search, selector->label, list, error));
     selector->has_id_in_uri = list->n > 0 && uri.id_len > 0;
-    return CLI_OK;
+    return KM_OK;
 }
 
-static enum cli_exit match_hex(const struct key_source *source, struct key_selector *selector,
-                               struct key_list *list, struct km_error *error)
+static enum km_err match_hex(const struct key_source *source, struct key_selector *selector,
+                             struct key_list *list, struct km_error *error)
 {
     const char *name = selector->label;
     struct key_selector other = *selector;
@@ -152,7 +151,7 @@ static enum cli_exit match_hex(const struct key_source *source, struct key_selec
     size_t len = 0;
 
     if (!key_read_hex(name, value, sizeof(value), &len))
-        return CLI_OK;
+        return KM_OK;
 
     other.label = NULL;
     other.id = name;
@@ -173,13 +172,12 @@ static enum cli_exit match_hex(const struct key_source *source, struct key_selec
 
     if (list->n > 0)
         *selector = other;
-    return CLI_OK;
+    return KM_OK;
 }
 
 /* A key's name also selects its certificates. */
-static enum cli_exit match_through_key(const struct key_source *source,
-                                       struct key_selector selector, struct key_list *list,
-                                       struct km_error *error)
+static enum km_err match_through_key(const struct key_source *source, struct key_selector selector,
+                                     struct key_list *list, struct km_error *error)
 {
     KM_CLEANUP(key_list_free) struct key_list keys = {0};
 
@@ -197,11 +195,11 @@ static enum cli_exit match_through_key(const struct key_source *source,
             KM_TRY(key_try_find_at(source, &own, list, error));
     }
 
-    return CLI_OK;
+    return KM_OK;
 }
 
-enum cli_exit key_match(const struct key_source *source, struct key_selector *selector,
-                        struct key_list *ret, struct km_error *error)
+enum km_err key_match(const struct key_source *source, struct key_selector *selector,
+                      struct key_list *ret, struct km_error *error)
 {
     if (!selector->label)
         return key_try_find_at(source, selector, ret, error);
@@ -209,7 +207,7 @@ enum cli_exit key_match(const struct key_source *source, struct key_selector *se
     /* Any client can give a public key another key's URI as its label, so the URI comes first. */
     KM_TRY(match_uri(source, selector, ret, error));
     if (ret->n > 0)
-        return CLI_OK;
+        return KM_OK;
 
     /* A label that reads like the cut form of others is only one of the matches. */
     if (key_name_is_cut(selector->label) && !selector->skips_fingerprints)
@@ -223,7 +221,7 @@ enum cli_exit key_match(const struct key_source *source, struct key_selector *se
         KM_TRY(match_hex(source, selector, ret, error));
     if (ret->n == 0 && selector->wants_certificates)
         KM_TRY(match_through_key(source, *selector, ret, error));
-    return CLI_OK;
+    return KM_OK;
 }
 
 const char *key_explain_no_match(const struct key_selector *selector, const char *token)
@@ -287,9 +285,9 @@ static void drop_older_versions(struct key_list *list)
 
 /* Replaces the public key in `list` with the other half of its pair, if there is exactly one. Any
  * client can store a copy of a public key, so the creator must be the same too. */
-static enum cli_exit complete_pair(const struct key_source *source,
-                                   const struct key_selector *selector, struct key_list *list,
-                                   struct km_error *error)
+static enum km_err complete_pair(const struct key_source *source,
+                                 const struct key_selector *selector, struct key_list *list,
+                                 struct km_error *error)
 {
     const struct key_selector all = {.needs_private_keys = selector->needs_private_keys};
     const Kmw__KeyInfo *half = list->keys[0];
@@ -311,11 +309,11 @@ static enum cli_exit complete_pair(const struct key_source *source,
         found = (struct key_list){0};
     }
 
-    return CLI_OK;
+    return KM_OK;
 }
 
-enum cli_exit key_resolve(struct login *login, struct key_selector *selector, struct key_list *ret,
-                          struct km_error *error)
+enum km_err key_resolve(struct login *login, struct key_selector *selector, struct key_list *ret,
+                        struct km_error *error)
 {
     const struct key_source source = {.login = login};
     const bool is_exact = selector->object != NULL;
@@ -333,25 +331,24 @@ enum cli_exit key_resolve(struct login *login, struct key_selector *selector, st
                    "the token has no such key, or the policy hides it from this identity%s; %s",
                    selector->needs_private_keys ? ", or it lacks CKA_PRIVATE" : "",
                    key_explain_no_match(selector, login_get_token(login)));
-        return CLI_NOT_FOUND;
+        return KM_ERR_NOT_FOUND;
     }
 
     drop_public_keys(ret);
     drop_by_waiting(ret, selector->prefers_waiting);
     drop_older_versions(ret);
     if (ret->n == 1)
-        return CLI_OK;
+        return KM_OK;
 
     km_fail_rv(error, CKR_TEMPLATE_INCOMPLETE,
                "this names more than one key; select one with --object, as `keymoot key list "
                "--json` shows it");
-    return CLI_REFUSED;
+    return KM_ERR_ARG;
 }
 
 /* The search is by label and CKA_ID, which another key may have while `key` is not current. */
-static enum cli_exit find_object_of(struct login *login, const Kmw__KeyInfo *key, const char *name,
-                                    Kmw__Reply **ret_reply, Kmw__Object **ret,
-                                    struct km_error *error)
+static enum km_err find_object_of(struct login *login, const Kmw__KeyInfo *key, const char *name,
+                                  Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error)
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__Object *object = NULL;
@@ -360,40 +357,40 @@ static enum cli_exit find_object_of(struct login *login, const Kmw__KeyInfo *key
     if (!km_bytes_equal(object->series, key->series)) {
         km_fail_rv(error, CKR_TEMPLATE_INCOMPLETE,
                    "another key has the label and id of '%s'; rename one of them", name);
-        return CLI_REFUSED;
+        return KM_ERR_ARG;
     }
 
     *ret_reply = KM_TAKE(reply);
     *ret = object;
-    return CLI_OK;
+    return KM_OK;
 }
 
-enum cli_exit key_resolve_object(struct login *login, struct key_selector selector,
-                                 const uint64_t *classes, size_t n, Kmw__Reply **ret_reply,
-                                 Kmw__Object **ret, struct km_error *error)
+enum km_err key_resolve_object(struct login *login, struct key_selector selector,
+                               const uint64_t *classes, size_t n, Kmw__Reply **ret_reply,
+                               Kmw__Object **ret, struct km_error *error)
 {
     KM_CLEANUP(key_list_free) struct key_list list = {0};
     const char *name = selector.label;
     struct km_error other = {0};
 
     for (size_t i = 0; i < n; i++) {
-        enum cli_exit code = login_try_find(login, classes[i], name, ret_reply, ret, error);
+        enum km_err err = login_try_find(login, classes[i], name, ret_reply, ret, error);
 
         if (error->rv != CKR_OBJECT_HANDLE_INVALID)
-            return code;
+            return err;
     }
 
     selector.needs_private_keys = true;
 
-    enum cli_exit code = key_resolve(login, &selector, &list, &other);
-    if (code != CLI_OK && other.rv != CKR_OBJECT_HANDLE_INVALID) {
+    enum km_err err = key_resolve(login, &selector, &list, &other);
+    if (err != KM_OK && other.rv != CKR_OBJECT_HANDLE_INVALID) {
         *error = other;
-        return code;
+        return err;
     }
 
-    for (size_t i = 0; code == CLI_OK && i < n; i++)
+    for (size_t i = 0; err == KM_OK && i < n; i++)
         if (list.keys[0]->class_ == classes[i] && list.keys[0]->erase_ms == 0)
             return find_object_of(login, list.keys[0], name, ret_reply, ret, error);
 
-    return CLI_NOT_FOUND;
+    return KM_ERR_NOT_FOUND;
 }

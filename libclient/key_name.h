@@ -11,20 +11,20 @@
 
 /* Fills the empty list `ret` with the objects of all keys that `selector` names. If the name turns
  * out to be an id or a fingerprint, it moves to that member of `selector`. */
-enum cli_exit key_match(const struct key_source *source, struct key_selector *selector,
-                        struct key_list *ret, struct km_error *error);
+enum km_err key_match(const struct key_source *source, struct key_selector *selector,
+                      struct key_list *ret, struct km_error *error);
 
 /* As key_match, but leaves exactly one key in `ret`. For a pair, that is the private key. A label
- * selects the current version. Errors: also CLI_NOT_FOUND, and CLI_REFUSED for several keys. */
-enum cli_exit key_resolve(struct login *login, struct key_selector *selector, struct key_list *ret,
-                          struct km_error *error);
+ * selects the current version. Errors: also KM_ERR_NOT_FOUND, and KM_ERR_ARG for several keys. */
+enum km_err key_resolve(struct login *login, struct key_selector *selector, struct key_list *ret,
+                        struct km_error *error);
 
 /* As key_resolve, for a client that will use the key, with the results and errors of
  * login_try_find. The key must have one of the `n` classes (CKO_*). If its label is the name and
  * its class is the first, this takes one request. */
-enum cli_exit key_resolve_object(struct login *login, struct key_selector selector,
-                                 const uint64_t *classes, size_t n, Kmw__Reply **ret_reply,
-                                 Kmw__Object **ret, struct km_error *error);
+enum km_err key_resolve_object(struct login *login, struct key_selector selector,
+                               const uint64_t *classes, size_t n, Kmw__Reply **ret_reply,
+                               Kmw__Object **ret, struct km_error *error);
 
 /* Returns the remedy for a selector that matches nothing in the token `token` (static). */
 const char *key_explain_no_match(const struct key_selector *selector, const char *token);

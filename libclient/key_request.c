@@ -22,8 +22,8 @@ Kmw__Key key_reference(ProtobufCBinaryData id, uint32_t version)
     return key;
 }
 
-static enum cli_exit show(struct login *login, Kmw__Key key, uint64_t min_index, Kmw__Reply **ret,
-                          struct km_error *error)
+static enum km_err show(struct login *login, Kmw__Key key, uint64_t min_index, Kmw__Reply **ret,
+                        struct km_error *error)
 {
     Kmw__KeyShow body = KMW__KEY_SHOW__INIT;
     Kmw__Request request = km_request_of(&body.base);
@@ -35,20 +35,20 @@ static enum cli_exit show(struct login *login, Kmw__Key key, uint64_t min_index,
     KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
 
     if (!reply->key_show->key || reply->key_show->n_versions == 0)
-        return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
+        return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 
     *ret = KM_TAKE(reply);
-    return CLI_OK;
+    return KM_OK;
 }
 
-enum cli_exit key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **ret,
-                               struct km_error *error)
+enum km_err key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **ret,
+                             struct km_error *error)
 {
     return show(login, key, 0 /* min_index */, ret, error);
 }
 
-enum cli_exit key_request_show_confirmed(struct login *login, Kmw__Key key, Kmw__Reply **ret,
-                                         struct km_error *error)
+enum km_err key_request_show_confirmed(struct login *login, Kmw__Key key, Kmw__Reply **ret,
+                                       struct km_error *error)
 {
     return show(login, key, UINT64_MAX /* min_index: catch up with the leader */, ret, error);
 }
@@ -63,8 +63,8 @@ const Kmw__KeyInfo *key_find_version(const Kmw__KeyShowReply *show, uint32_t num
     return NULL;
 }
 
-enum cli_exit key_request_destroy(struct login *login, Kmw__Key key, bool cancels,
-                                  uint64_t *ret_erase_ms, struct km_error *error)
+enum km_err key_request_destroy(struct login *login, Kmw__Key key, bool cancels,
+                                uint64_t *ret_erase_ms, struct km_error *error)
 {
     Kmw__KeyDestroy body = KMW__KEY_DESTROY__INIT;
     Kmw__Request request = km_request_of(&body.base);
@@ -81,11 +81,11 @@ enum cli_exit key_request_destroy(struct login *login, Kmw__Key key, bool cancel
             if (reply->key_list->keys[i]->erase_ms > *ret_erase_ms)
                 *ret_erase_ms = reply->key_list->keys[i]->erase_ms;
 
-    return CLI_OK;
+    return KM_OK;
 }
 
-enum cli_exit key_request_get(struct login *login, Kmw__Key key, Kmw__Reply **ret,
-                              struct km_error *error)
+enum km_err key_request_get(struct login *login, Kmw__Key key, Kmw__Reply **ret,
+                            struct km_error *error)
 {
     Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
     Kmw__Request request = km_request_of(&body.base);
@@ -95,14 +95,14 @@ enum cli_exit key_request_get(struct login *login, Kmw__Key key, Kmw__Reply **re
 
     KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
     if (reply->objects->n_objects != 1)
-        return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
+        return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 
     *ret = KM_TAKE(reply);
-    return CLI_OK;
+    return KM_OK;
 }
 
-enum cli_exit key_request_use(struct login *login, Kmw__CryptoRequest *body, bool needs_hsm,
-                              Kmw__Reply **ret, struct km_error *error)
+enum km_err key_request_use(struct login *login, Kmw__CryptoRequest *body, bool needs_hsm,
+                            Kmw__Reply **ret, struct km_error *error)
 {
     Kmw__Request request = km_request_of(&body->base);
 
@@ -114,9 +114,9 @@ enum cli_exit key_request_use(struct login *login, Kmw__CryptoRequest *body, boo
     return login_try_call(login, &request, false /* is_change */, ret, error);
 }
 
-enum cli_exit key_request_gcm(struct login *login, struct wrapping_key *wrapping,
-                              const ProtobufCBinaryData *iv, ProtobufCBinaryData data,
-                              Kmw__Reply **ret, struct km_error *error)
+enum km_err key_request_gcm(struct login *login, struct wrapping_key *wrapping,
+                            const ProtobufCBinaryData *iv, ProtobufCBinaryData data,
+                            Kmw__Reply **ret, struct km_error *error)
 {
     Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
     Kmw__CryptoRequest body = KMW__CRYPTO_REQUEST__INIT;
@@ -138,12 +138,12 @@ enum cli_exit key_request_gcm(struct login *login, struct wrapping_key *wrapping
     KM_TRY(key_request_use(login, &body, wrapping->needs_hsm, ret, error));
     if (wrapping->key.version == 0)
         wrapping->key.version = (*ret)->use->key_version;
-    return CLI_OK;
+    return KM_OK;
 }
 
-enum cli_exit key_request_wrap(struct login *login, struct wrapping_key *wrapping,
-                               const struct km_secret *data_key, struct wrapped_key *ret,
-                               struct km_error *error)
+enum km_err key_request_wrap(struct login *login, struct wrapping_key *wrapping,
+                             const struct km_secret *data_key, struct wrapped_key *ret,
+                             struct km_error *error)
 {
     ProtobufCBinaryData data = km_bytes(data_key->data, data_key->len);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
@@ -154,17 +154,17 @@ enum cli_exit key_request_wrap(struct login *login, struct wrapping_key *wrappin
     size_t iv_len = result.len - sizeof(ret->ciphertext);
     if ((iv_len != GCM_IV_LEN && iv_len != sizeof(ret->iv)) ||
         reply->use->key_version != wrapping->key.version)
-        return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
+        return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 
     *ret = (struct wrapped_key){.iv_len = (uint8_t)iv_len};
     memcpy(ret->iv, result.data, iv_len);
     memcpy(ret->ciphertext, result.data + iv_len, sizeof(ret->ciphertext));
-    return CLI_OK;
+    return KM_OK;
 }
 
-enum cli_exit key_request_unwrap(struct login *login, struct wrapping_key *wrapping,
-                                 const struct wrapped_key *wrapped, struct km_secret *data_key,
-                                 struct km_error *error)
+enum km_err key_request_unwrap(struct login *login, struct wrapping_key *wrapping,
+                               const struct wrapped_key *wrapped, struct km_secret *data_key,
+                               struct km_error *error)
 {
     ProtobufCBinaryData iv = km_bytes(wrapped->iv, wrapped->iv_len);
     ProtobufCBinaryData data = km_bytes(wrapped->ciphertext, sizeof(wrapped->ciphertext));
@@ -175,7 +175,7 @@ enum cli_exit key_request_unwrap(struct login *login, struct wrapping_key *wrapp
         !sodium_is_zero(iv.data + iv.len, sizeof(wrapped->iv) - iv.len)) {
         km_fail_rv(error, CKR_ENCRYPTED_DATA_INVALID,
                    "the ciphertext is damaged, or is from another version of keymoot");
-        return CLI_FAILED;
+        return KM_ERR_CORRUPT;
     }
 
     KM_TRY(key_request_gcm(login, wrapping, &iv, data, &reply, error));
@@ -186,7 +186,7 @@ enum cli_exit key_request_unwrap(struct login *login, struct wrapping_key *wrapp
         memcpy(data_key->data, result.data, result.len);
     km_wipe(result.data, result.len);
     if (!is_valid)
-        return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
+        return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 
-    return CLI_OK;
+    return KM_OK;
 }

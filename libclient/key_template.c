@@ -399,8 +399,8 @@ static void request_secret(const struct new_key *key, const struct key_algorithm
     ret->request = km_request_of(&ret->secret.base);
 }
 
-enum cli_exit new_key_generate(struct login *login, const struct new_key *key,
-                               const struct key_algorithm *algorithm, struct km_error *error)
+enum km_err new_key_generate(struct login *login, const struct new_key *key,
+                             const struct key_algorithm *algorithm, struct km_error *error)
 {
     struct generation generation = {.mechanism = KMW__MECHANISM__INIT};
 

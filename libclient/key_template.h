@@ -79,5 +79,5 @@ void new_key_template(const struct new_key *key, CK_OBJECT_CLASS class, struct k
 
 /* Lets the cluster generate the key, unless its label is in use. This build must support the
  * algorithm. Errors: as login_try_call. */
-enum cli_exit new_key_generate(struct login *login, const struct new_key *key,
-                               const struct key_algorithm *algorithm, struct km_error *error);
+enum km_err new_key_generate(struct login *login, const struct new_key *key,
+                             const struct key_algorithm *algorithm, struct km_error *error);

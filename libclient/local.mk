@@ -23,5 +23,4 @@ libclient_libkmclient_a_SOURCES = \
 	libclient/secret.h \
 	libclient/signer.c \
 	libclient/signer.h \
-	libclient/status.h \
 	libclient/wrapped_key.h

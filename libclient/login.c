@@ -47,7 +47,7 @@ struct login {
     struct km_secret pin;
     uint64_t pin_stamp; /* km_file_stamp of the PIN file */
     bool is_pin_refused;
-    enum cli_exit code; /* the outcome of the last attempt */
+    enum km_err err; /* the outcome of the last attempt */
     struct km_error error;
 };
 
@@ -150,7 +150,7 @@ void login_trust_all_keys(struct login *login)
 
 /* --- logging in; the caller holds the lock --- */
 
-static enum cli_exit send_pin(struct login *login, struct access *access, struct km_error *error)
+static enum km_err send_pin(struct login *login, struct access *access, struct km_error *error)
 {
     Kmw__Login body = KMW__LOGIN__INIT;
     Kmw__Request request = km_request_of(&body.base);
@@ -160,42 +160,42 @@ static enum cli_exit send_pin(struct login *login, struct access *access, struct
     body.pin = km_bytes(login->pin.data, login->pin.len);
     request.token = km_bytes(access->token, sizeof(access->token));
 
-    enum cli_exit code = login->hooks.send(login->client, &request, &reply, error);
-    if (code != CLI_OK) {
+    enum km_err err = cluster_try_call(login->client, &request, &reply, error);
+    if (err != KM_OK) {
         login->is_pin_refused = error->rv == CKR_PIN_INCORRECT;
         km_error_set(error, "cannot log in to token '%s': %s", login->label, error->reason);
-        return code;
+        return err;
     }
 
     const ProtobufCBinaryData ticket = reply->login->ticket;
     if (ticket.len == 0 || ticket.len > sizeof(access->ticket))
-        return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
+        return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 
     access->ticket_len = ticket.len;
     memcpy(access->ticket, ticket.data, ticket.len);
     km_wipe(ticket.data, ticket.len);
-    return CLI_OK;
+    return KM_OK;
 }
 
-static enum cli_exit get_ticket(struct login *login, const Kmw__TokenInfo *token,
-                                struct access *access, struct km_error *error)
+static enum km_err get_ticket(struct login *login, const Kmw__TokenInfo *token,
+                              struct access *access, struct km_error *error)
 {
     if (km_is_pin_waived(token)) {
         access->ticket_len = KM_WAIVER_TICKET_LEN;
         memcpy(access->ticket, KM_WAIVER_TICKET, KM_WAIVER_TICKET_LEN);
-        return CLI_OK;
+        return KM_OK;
     }
 
     if (!login->has_pin)
-        return CALL_FAILURE(CLI_DENIED, error,
-                            "the policy does not waive the PIN of token '%s' for this workload; "
-                            "ask an officer to add the token to its without_pin, or use --pin-file",
-                            login->label);
+        return km_fail(error, KM_ERR_NO_ACCESS,
+                       "the policy does not waive the PIN of token '%s' for this workload; "
+                       "ask an officer to add the token to its without_pin, or use --pin-file",
+                       login->label);
 
     return send_pin(login, access, error);
 }
 
-static enum cli_exit log_in(struct login *login, struct access *ret, struct km_error *error)
+static enum km_err log_in(struct login *login, struct access *ret, struct km_error *error)
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *list = NULL;
     Kmw__TokenInfo *token = NULL;
@@ -205,19 +205,18 @@ static enum cli_exit log_in(struct login *login, struct access *ret, struct km_e
 
     /* Repeating a wrong PIN would fill the audit log. */
     if (login->is_pin_refused)
-        return CALL_FAILURE(CLI_WRONG_PIN, error,
-                            "token '%s' has refused the PIN; correct the PIN file", login->label);
+        return km_fail(error, KM_ERR_WRONG_PIN,
+                       "token '%s' has refused the PIN; correct the PIN file", login->label);
 
-    KM_TRY(call_find_token(login->hooks.send, login->client, login->label, &list, &token, error));
+    KM_TRY(call_find_token(login->client, login->label, &list, &token, error));
 
     memcpy(ret->token, token->id.data, sizeof(ret->token));
-    return login->is_client ? get_ticket(login, token, ret, error) : CLI_OK;
+    return login->is_client ? get_ticket(login, token, ret, error) : KM_OK;
 }
 
 /* Replaces `access`, which is zeroed or no longer valid. Threads that waited for an attempt share
  * its failure, so that an outage costs each of them one timeout. */
-static enum cli_exit renew_access(struct login *login, struct access *access,
-                                  struct km_error *error)
+static enum km_err renew_access(struct login *login, struct access *access, struct km_error *error)
 {
     uint64_t n_before = login->n_attempts;
 
@@ -225,23 +224,23 @@ static enum cli_exit renew_access(struct login *login, struct access *access,
     if (login->access.attempt == access->attempt)
         login->access = (struct access){0};
 
-    bool has_just_failed = login->n_attempts != n_before && login->code != CLI_OK;
+    bool has_just_failed = login->n_attempts != n_before && login->err != KM_OK;
     if (login->access.attempt == 0 && !has_just_failed) {
         login->error = (struct km_error){0};
-        login->code = log_in(login, &login->access, &login->error);
+        login->err = log_in(login, &login->access, &login->error);
         login->n_attempts++;
-        login->access.attempt = login->code == CLI_OK ? login->n_attempts : 0;
+        login->access.attempt = login->err == KM_OK ? login->n_attempts : 0;
     }
 
-    enum cli_exit code = login->code;
+    enum km_err err = login->err;
     *access = login->access;
-    if (code != CLI_OK) {
+    if (err != KM_OK) {
         km_error_copy(error, login->error.reason, login->error.cause_len);
         error->request = login->error.request;
     }
 
     pthread_mutex_unlock(&login->lock);
-    return code;
+    return err;
 }
 
 /* --- requests --- */
@@ -251,8 +250,8 @@ static bool has_lost_access(CK_RV rv)
     return rv == CKR_USER_NOT_LOGGED_IN || rv == CKR_TOKEN_NOT_PRESENT;
 }
 
-static enum cli_exit send_request(struct login *login, struct access *access, Kmw__Request *request,
-                                  Kmw__Reply **ret, struct km_error *error)
+static enum km_err send_request(struct login *login, struct access *access, Kmw__Request *request,
+                                Kmw__Reply **ret, struct km_error *error)
 {
     request->token = km_bytes(access->token, sizeof(access->token));
     request->ticket = km_bytes(access->ticket, access->ticket_len);
@@ -265,12 +264,12 @@ static enum cli_exit send_request(struct login *login, struct access *access, Km
 
     error->rv = CKR_OK;
 
-    enum cli_exit code = login->hooks.send(login->client, request, ret, error);
-    bool is_undecided = code == CLI_UNREACHABLE && error->request.id != 0;
+    enum km_err err = cluster_try_call(login->client, request, ret, error);
+    bool has_no_effect = cluster_is_refusal(err) || (err == KM_ERR_NET && error->request.id == 0);
 
-    if (request->change && (code == CLI_OK || code == CLI_FAILED || is_undecided))
+    if (request->change && !has_no_effect)
         may_have_changed = true;
-    return code;
+    return err;
 }
 
 bool login_may_have_changed(void)
@@ -287,18 +286,18 @@ unsigned login_longest_call_ms(const struct login *login)
 }
 
 /* A KMIP client has sessions of its own, so that they count against its limits. */
-static enum cli_exit register_session(struct login *login, struct access *access, Kmw__Change *ret,
-                                      struct km_error *error)
+static enum km_err register_session(struct login *login, struct access *access, Kmw__Change *ret,
+                                    struct km_error *error)
 {
     Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
     Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     if (!kmip_client) {
-        enum cli_exit code = login->hooks.register_session(login->client, ret, error);
+        enum km_err err = cluster_try_register(login->client, ret, error);
 
         error->rv = CKR_OK; /* it is not the result of the change */
-        return code;
+        return err;
     }
 
     KM_TRY(send_request(login, access, &request, &reply, error));
@@ -307,84 +306,102 @@ static enum cli_exit register_session(struct login *login, struct access *access
     ret->session = reply->client_register->session;
     ret->history = reply->history;
     ret->number = 1;
-    return CLI_OK;
+    return KM_OK;
 }
 
 /* `change` is NULL unless the request is one. It is registered if the request has no number yet. */
-static enum cli_exit log_in_and_send(struct login *login, Kmw__Request *request,
-                                     Kmw__Change *change, Kmw__Reply **ret, struct km_error *error)
+static enum km_err log_in_and_send(struct login *login, Kmw__Request *request, Kmw__Change *change,
+                                   Kmw__Reply **ret, struct km_error *error)
 {
     struct access access = {0};
 
     error->rv = CKR_OK;
 
-    enum cli_exit code = renew_access(login, &access, error);
-    if (code != CLI_OK)
+    enum km_err err = renew_access(login, &access, error);
+    if (err != KM_OK)
         error->rv = CKR_OK; /* it is not the result of `request` */
 
-    if (code == CLI_OK && change && !request->change) {
-        code = register_session(login, &access, change, error);
-        if (code == CLI_OK)
+    if (err == KM_OK && change && !request->change) {
+        err = register_session(login, &access, change, error);
+        if (err == KM_OK)
             request->change = change;
     }
 
-    if (code == CLI_OK)
-        code = send_request(login, &access, request, ret, error);
+    if (err == KM_OK)
+        err = send_request(login, &access, request, ret, error);
 
     /* A change keeps its number, because it may have been made before the login ended. */
     if (has_lost_access(error->rv) && (!change || request->change)) {
-        code = renew_access(login, &access, error);
-        if (code == CLI_OK)
-            code = send_request(login, &access, request, ret, error);
+        err = renew_access(login, &access, error);
+        if (err == KM_OK)
+            err = send_request(login, &access, request, ret, error);
     }
 
     request->token = request->ticket = (ProtobufCBinaryData){0};
     km_wipe(&access, sizeof(access));
-    return code;
+    return err;
 }
 
-enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is_change,
-                             Kmw__Reply **ret, struct km_error *error)
+/* The refusal of a login says nothing about the request or its object. */
+static enum km_err as_failure_to_log_in(enum km_err err)
+{
+    if (err == KM_ERR_DENIED || err == KM_ERR_ALGORITHM)
+        return KM_ERR_NO_ACCESS;
+    if (err == KM_ERR_PROHIBITED || err == KM_ERR_ARG)
+        return KM_ERR_REFUSED;
+    return err == KM_ERR_NOT_FOUND ? KM_ERR_NO_TOKEN : err;
+}
+
+/* Whatever the cluster has against a new certificate, the request stays forbidden. */
+static enum km_err as_failure_to_renew(enum km_err err)
+{
+    if (err == KM_ERR_NO_ACCESS || err == KM_ERR_ALGORITHM)
+        return KM_ERR_DENIED;
+    return err == KM_ERR_REFUSED || err == KM_ERR_ARG ? KM_ERR_PROHIBITED : err;
+}
+
+enum km_err login_try_call(struct login *login, Kmw__Request *request, bool is_change,
+                           Kmw__Reply **ret, struct km_error *error)
 {
     Kmw__Change number;
     Kmw__Change *change = is_change ? &number : NULL;
 
-    enum cli_exit code = log_in_and_send(login, request, change, ret, error);
+    enum km_err err = log_in_and_send(login, request, change, ret, error);
 
     /* This refusal is definite only if the cluster also refuses a new certificate. */
-    if (code == CLI_DENIED && login->hooks.renew &&
-        strcmp(error->request.rule, KM_RULE_NOT_ENROLLED) == 0) {
-        code = login->hooks.renew();
-        if (code == CLI_OK) {
+    if (err && login->hooks.renew && strcmp(error->request.rule, KM_RULE_NOT_ENROLLED) == 0) {
+        err = as_failure_to_renew(login->hooks.renew());
+        if (err == KM_OK) {
             km_client_reload_certificates(login->client, false /* may_change_identity */);
-            code = log_in_and_send(login, request, change, ret, error);
-        } else if (!cli_is_refusal(code)) {
+            err = log_in_and_send(login, request, change, ret, error);
+        } else if (!cluster_is_refusal(err)) {
             error->rv = CKR_DEVICE_ERROR;
         }
     }
 
-    if (code != CLI_OK && (error->rv == CKR_OK || has_lost_access(error->rv)))
-        error->rv = cli_is_refusal(code) ? CKR_USER_NOT_LOGGED_IN : CKR_DEVICE_ERROR;
+    if (err && (error->rv == CKR_OK || has_lost_access(error->rv))) {
+        error->rv = cluster_is_refusal(err) ? CKR_USER_NOT_LOGGED_IN : CKR_DEVICE_ERROR;
+        err = as_failure_to_log_in(err);
+    }
 
-    error->request.exit_status = code;
     request->change = NULL;
-    return code;
+    return err;
 }
 
-enum cli_exit login_try_read_at(struct login *login, struct km_client *client,
-                                Kmw__Request *request, Kmw__Reply **ret, struct km_error *error)
+enum km_err login_try_read_at(struct login *login, struct km_client *client, Kmw__Request *request,
+                              Kmw__Reply **ret, struct km_error *error)
 {
     struct access access = {0};
-    enum cli_exit code = renew_access(login, &access, error);
+    enum km_err err = renew_access(login, &access, error);
 
     request->token = km_bytes(access.token, sizeof(access.token));
     request->ticket = km_bytes(access.ticket, access.ticket_len);
-    if (code == CLI_OK)
-        code = login->hooks.send(client, request, ret, error);
+    if (err == KM_OK)
+        err = cluster_try_call(client, request, ret, error);
 
     request->token = request->ticket = (ProtobufCBinaryData){0};
     km_wipe(&access, sizeof(access));
-    return code;
+    return err;
 }
 
 bool login_is_unavailable(const struct km_error *error)
@@ -392,47 +409,10 @@ bool login_is_unavailable(const struct km_error *error)
     return error->rv == CKR_DEVICE_ERROR || error->rv == CKR_USER_NOT_LOGGED_IN;
 }
 
-enum km_err login_classify(const struct km_error *error)
-{
-    switch (error->rv) {
-    case CKR_OK:
-        return KM_ERR_PROTO;
-    case CKR_KEY_HANDLE_INVALID:
-    case CKR_OBJECT_HANDLE_INVALID:
-        return KM_ERR_NOT_FOUND;
-    case CKR_KEYMOOT_VERSION_MISMATCH:
-        return KM_ERR_EXISTS;
-    case CKR_ACTION_PROHIBITED:
-    case CKR_ATTRIBUTE_SENSITIVE:
-    case CKR_DEVICE_MEMORY:
-    case CKR_FUNCTION_NOT_SUPPORTED:
-    case CKR_FUNCTION_REJECTED:
-    case CKR_KEY_FUNCTION_NOT_PERMITTED:
-    case CKR_TEMPLATE_INCONSISTENT:
-    case CKR_TOKEN_WRITE_PROTECTED:
-        return KM_ERR_DENIED;
-    case CKR_AEAD_DECRYPT_FAILED:
-    case CKR_ARGUMENTS_BAD:
-    case CKR_ATTRIBUTE_VALUE_INVALID:
-    case CKR_CURVE_NOT_SUPPORTED:
-    case CKR_DATA_LEN_RANGE:
-    case CKR_ENCRYPTED_DATA_INVALID:
-    case CKR_ENCRYPTED_DATA_LEN_RANGE:
-    case CKR_KEY_SIZE_RANGE:
-    case CKR_KEY_TYPE_INCONSISTENT:
-    case CKR_MECHANISM_INVALID:
-    case CKR_MECHANISM_PARAM_INVALID:
-    case CKR_TEMPLATE_INCOMPLETE:
-        return KM_ERR_ARG;
-    default:
-        return KM_ERR_NET;
-    }
-}
-
 /* Adds `class` to `template`. Errors call the object `label`. */
-static enum cli_exit find_one(struct login *login, uint64_t class, struct key_template *template,
-                              const char *label, Kmw__Reply **ret_reply, Kmw__Object **ret,
-                              struct km_error *error)
+static enum km_err find_one(struct login *login, uint64_t class, struct key_template *template,
+                            const char *label, Kmw__Reply **ret_reply, Kmw__Object **ret,
+                            struct km_error *error)
 {
     Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
     Kmw__Request request = km_request_of(&body.base);
@@ -448,7 +428,7 @@ static enum cli_exit find_one(struct login *login, uint64_t class, struct key_te
     if (n == 1) {
         *ret = reply->objects->objects[0];
         *ret_reply = KM_TAKE(reply);
-        return CLI_OK;
+        return KM_OK;
     }
 
     const char *kind = class == CKO_DATA ? "secret" : "key";
@@ -462,11 +442,11 @@ static enum cli_exit find_one(struct login *login, uint64_t class, struct key_te
         km_fail_rv(error, CKR_TEMPLATE_INCOMPLETE,
                    "several objects in token '%s' have the label '%s'; rename all but one",
                    login->label, label);
-    return n == 0 ? CLI_NOT_FOUND : CLI_REFUSED;
+    return n == 0 ? KM_ERR_NOT_FOUND : KM_ERR_ARG;
 }
 
-enum cli_exit login_try_find(struct login *login, uint64_t class, const char *label,
-                             Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error)
+enum km_err login_try_find(struct login *login, uint64_t class, const char *label,
+                           Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error)
 {
     struct key_template template;
 
@@ -475,8 +455,8 @@ enum cli_exit login_try_find(struct login *login, uint64_t class, const char *la
     return find_one(login, class, &template, label, ret_reply, ret, error);
 }
 
-enum cli_exit login_try_find_key(struct login *login, const Kmw__KeyInfo *key, const char *name,
-                                 Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error)
+enum km_err login_try_find_key(struct login *login, const Kmw__KeyInfo *key, const char *name,
+                               Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error)
 {
     struct key_template template;
 

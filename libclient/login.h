@@ -13,12 +13,6 @@ struct login;
 
 /* What a login needs from its program. The functions run on the thread of a request. */
 struct login_hooks {
-    call_fn send;
-
-    /* Registers a client session, and fills `ret` for its first change. */
-    enum cli_exit (*register_session)(struct km_client *client, Kmw__Change *ret,
-                                      struct km_error *error);
-
     /* Reads the PIN of `token` from `pin_file`, which may be NULL. The login frees `ret`. */
     enum km_err (*read_pin)(const char *token, const char *pin_file, struct km_secret *ret,
                             struct km_error *error);
@@ -26,9 +20,9 @@ struct login_hooks {
     /* Learns that a changed PIN file cannot be read. The login keeps the previous PIN. */
     void (*on_unreadable_pin)(const struct km_error *error);
 
-    /* Renews a certificate that the cluster says has ended. After CLI_OK, the request is repeated
+    /* Renews a certificate that the cluster says has ended. After KM_OK, the request is repeated
      * once. It may be NULL. */
-    enum cli_exit (*renew)(void);
+    enum km_err (*renew)(void);
 };
 
 /* Prepares requests in the token with the label `token`. A client's PIN is read now; the first
@@ -60,12 +54,12 @@ bool login_is_client(const struct login *login);
 void login_trust_all_keys(struct login *login);
 
 /* Sends `request` with the token and the login filled in. A change (`is_change`) is applied exactly
- * once. Returns CLI_OK and the reply if its result is CKR_OK. Otherwise `error` has the reason, and
- * error->rv is the result of the refusal of `request`, or CKR_USER_NOT_LOGGED_IN if the token was
- * not found or the login was refused, or CKR_DEVICE_ERROR if the cluster did not answer. A PIN that
- * was refused is not sent again unless its file changes. */
-enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is_change,
-                             Kmw__Reply **ret, struct km_error *error);
+ * once. A PIN that was refused is not sent again unless its file changes. Errors: those of
+ * cluster_try_call and of hooks.renew. If the token was not found or the login was refused, the
+ * code is KM_ERR_NO_TOKEN, KM_ERR_NO_ACCESS, KM_ERR_WRONG_PIN or KM_ERR_REFUSED, and error->rv is
+ * CKR_USER_NOT_LOGGED_IN. If the cluster did not answer, error->rv is CKR_DEVICE_ERROR. */
+enum km_err login_try_call(struct login *login, Kmw__Request *request, bool is_change,
+                           Kmw__Reply **ret, struct km_error *error);
 
 /* True if this thread has made a change, or sent one whose outcome is unknown, since it last called
  * this function. A front end must then not report a plain failure. */
@@ -75,32 +69,21 @@ bool login_may_have_changed(void);
 unsigned login_longest_call_ms(const struct login *login);
 
 /* Sends a request that changes nothing with `client` instead of the login's own, as to one server.
- * Errors: those of hooks.send. */
-enum cli_exit login_try_read_at(struct login *login, struct km_client *client,
-                                Kmw__Request *request, Kmw__Reply **ret, struct km_error *error);
+ * Errors: those of cluster_try_call. */
+enum km_err login_try_read_at(struct login *login, struct km_client *client, Kmw__Request *request,
+                              Kmw__Reply **ret, struct km_error *error);
 
 /* True if a request failed with `error` because the token cannot be reached, so that any other
  * request would fail too. */
 bool login_is_unavailable(const struct km_error *error);
 
-/* Returns the kind of a request's failure:
- *
- *     KM_ERR_NOT_FOUND  the object or version does not exist, or the policy hides it
- *     KM_ERR_DENIED     the cluster refused: role, policy, approval, quota or the version's state
- *     KM_ERR_EXISTS     check-and-set failed
- *     KM_ERR_ARG        the request's data is invalid or too long, or does not fit the key
- *     KM_ERR_PROTO      the reply is malformed (error->rv is CKR_OK)
- *     KM_ERR_NET        anything else. There is no definite answer: the token is unavailable or a
- *                       rate limit is reached, for example. A change may still take effect. */
-enum km_err login_classify(const struct km_error *error);
-
 /* For clients: finds the one object of `class` (CKO_*) with `label`. For a key with versions, that
  * is the one that applications find. `*ret` points into `*ret_reply`. Errors: as login_try_call;
- * error->rv is CKR_OBJECT_HANDLE_INVALID if there is none, and CKR_TEMPLATE_INCOMPLETE if there are
- * several. */
-enum cli_exit login_try_find(struct login *login, uint64_t class, const char *label,
-                             Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error);
+ * KM_ERR_NOT_FOUND with CKR_OBJECT_HANDLE_INVALID if there is none, and KM_ERR_ARG with
+ * CKR_TEMPLATE_INCOMPLETE if there are several. */
+enum km_err login_try_find(struct login *login, uint64_t class, const char *label,
+                           Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error);
 
 /* Likewise for the object with the class, label and CKA_ID of `key`, which errors call `name`. */
-enum cli_exit login_try_find_key(struct login *login, const Kmw__KeyInfo *key, const char *name,
-                                 Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error);
+enum km_err login_try_find_key(struct login *login, const Kmw__KeyInfo *key, const char *name,
+                               Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error);

@@ -14,14 +14,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-static enum km_err send_request(struct login *login, Kmw__Request *request, bool is_change,
-                                Kmw__Reply **ret, struct km_error *error)
-{
-    enum cli_exit code = login_try_call(login, request, is_change, ret, error);
-
-    return code == CLI_OK ? KM_OK : login_classify(error);
-}
-
 static enum km_err name_secret(const char *name, uint32_t version, Kmw__Key *ret,
                                struct km_error *error)
 {
@@ -66,7 +58,7 @@ static enum km_err take_value(const Kmw__Reply *reply, struct secret_value *ret,
     }
 
     km_wipe(attr->value.data, attr->value.len);
-    return err ? km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY) : KM_OK;
+    return err ? km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY) : KM_OK;
 }
 
 enum km_err secret_get_described(struct login *login, const char *name, uint32_t version,
@@ -83,7 +75,7 @@ enum km_err secret_get_described(struct login *login, const char *name, uint32_t
     request.export_id = km_random_id(); /* retries share an approval */
 
     KM_TRY(name_secret(name, version, &key, error));
-    KM_TRY(send_request(login, &request, false /* is_change */, &reply, error));
+    KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
     KM_TRY(take_value(reply, ret, error));
 
     *ret_object = object_of(reply);
@@ -118,7 +110,7 @@ enum km_err secret_put(struct login *login, const char *name, const struct secre
     body.has_expectation = update->checks_version;
     body.expect_newest = update->checks_version ? update->expected_version : 0;
 
-    KM_TRY(send_request(login, &request, true /* is_change */, &reply, error));
+    KM_TRY(login_try_call(login, &request, true /* is_change */, &reply, error));
 
     if (!object_of(reply))
         return km_fail(error, KM_ERR_NOT_FOUND, "the version was stored, but is already destroyed");
@@ -234,7 +226,7 @@ enum km_err secret_list(struct login *login, const char *prefix, struct secret_l
     do {
         KM_CLEANUP(cluster_free_reply) Kmw__Reply *previous = KM_TAKE(page);
 
-        KM_TRY(send_request(login, &request, false /* is_change */, &page, error));
+        KM_TRY(login_try_call(login, &request, false /* is_change */, &page, error));
         KM_TRY(add_page(&list, page, prefix, error));
         body.after = page->key_list->next;
     } while (body.after.len > 0);
@@ -254,7 +246,7 @@ enum km_err secret_show(struct login *login, const char *name, Kmw__Reply **ret,
 
     KM_TRY(name_secret(name, 0 /* version */, &key, error));
 
-    return key_request_show(login, key, ret, error) == CLI_OK ? KM_OK : login_classify(error);
+    return key_request_show(login, key, ret, error);
 }
 
 /* --- custom metadata --- */
@@ -264,7 +256,7 @@ static enum km_err send_change(struct login *login, ProtobufCMessage *body, stru
     Kmw__Request request = km_request_of(body);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-    return send_request(login, &request, true /* is_change */, &reply, error);
+    return login_try_call(login, &request, true /* is_change */, &reply, error);
 }
 
 enum km_err secret_annotate(struct login *login, const char *name, const char *custom_metadata,
@@ -307,6 +299,5 @@ enum km_err secret_destroy(struct login *login, const char *name, uint32_t versi
 
     KM_TRY(name_secret(name, version, &key, error));
 
-    enum cli_exit code = key_request_destroy(login, key, cancels, ret_erase_ms, error);
-    return code == CLI_OK ? KM_OK : login_classify(error);
+    return key_request_destroy(login, key, cancels, ret_erase_ms, error);
 }

@@ -3,7 +3,7 @@
  * Reads and writes the secrets of a token, for `keymoot secret`, `keymoot exec` and the agent. The
  * functions block and log nothing. Any thread; several may share one login.
  *
- * On failure, they fill `error` and return KM_ERR_NOMEM or a result of login_classify.
+ * On failure, they fill `error` and return KM_ERR_NOMEM or an error of login_try_call.
  */
 #pragma once
 

@@ -50,8 +50,8 @@ void signer_init(struct login *login, const Kmw__Object *object, struct signer *
     *ret = (struct signer){.login = login, .object = object};
 }
 
-enum cli_exit signer_try_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret,
-                              struct km_error *error)
+enum km_err signer_try_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret,
+                            struct km_error *error)
 {
     *ret = (struct signer){.login = login, .version = version};
 
@@ -59,17 +59,17 @@ enum cli_exit signer_try_open(struct login *login, const Kmw__KeyInfo *version, 
 
     ret->object = ret->reply->objects->objects[0];
     if (version->class_ == CKO_SECRET_KEY)
-        return CLI_OK;
+        return KM_OK;
 
     ret->public_key = km_x509_decode_public_key(get_attribute(ret, CKA_PUBLIC_KEY_INFO));
     if (ret->public_key)
-        return CLI_OK;
+        return KM_OK;
 
     km_fail_rv(error, CKR_KEY_TYPE_INCONSISTENT,
                "cannot decode the key's CKA_PUBLIC_KEY_INFO; check that OpenSSL on this machine "
                "supports %s",
                version->algorithm);
-    return CLI_FAILED;
+    return KM_ERR_UNSUPPORTED;
 }
 
 void signer_close(struct signer *signer)
@@ -220,10 +220,10 @@ static bool verify_locally(const struct signer *signer, ProtobufCBinaryData inpu
 
 /* --- in the cluster --- */
 
-static enum cli_exit fail_for_memory(struct km_error *error)
+static enum km_err fail_for_memory(struct km_error *error)
 {
     km_fail_rv(error, CKR_HOST_MEMORY, "out of memory");
-    return CLI_FAILED;
+    return KM_ERR_NOMEM;
 }
 
 /* signer_input returns an empty hash if OpenSSL fails. */
@@ -254,9 +254,9 @@ static size_t encode_digest_info(const EVP_MD *md, ProtobufCBinaryData hash, uin
 }
 
 /* Verifies `mac`, or signs if that is NULL. */
-static enum cli_exit sign_or_verify(const struct signer *signer, ProtobufCBinaryData input,
-                                    const ProtobufCBinaryData *mac, Kmw__Reply **ret,
-                                    struct km_error *error)
+static enum km_err sign_or_verify(const struct signer *signer, ProtobufCBinaryData input,
+                                  const ProtobufCBinaryData *mac, Kmw__Reply **ret,
+                                  struct km_error *error)
 {
     const struct km_mech *mech = signer->mech;
     Kmw__Key key = key_reference(signer->object->id, 0 /* version */);
@@ -288,14 +288,13 @@ static enum cli_exit sign_or_verify(const struct signer *signer, ProtobufCBinary
         body.signature = *mac;
     }
 
-    enum cli_exit code =
-        key_request_use(signer->login, &body, signer->object->needs_hsm, ret, error);
+    enum km_err err = key_request_use(signer->login, &body, signer->object->needs_hsm, ret, error);
     OPENSSL_free(digest_info);
-    return code;
+    return err;
 }
 
-enum cli_exit signer_try_sign(const struct signer *signer, ProtobufCBinaryData input,
-                              ProtobufCBinaryData *ret, struct km_error *error)
+enum km_err signer_try_sign(const struct signer *signer, ProtobufCBinaryData input,
+                            ProtobufCBinaryData *ret, struct km_error *error)
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
@@ -314,17 +313,16 @@ enum cli_exit signer_try_sign(const struct signer *signer, ProtobufCBinaryData i
         return fail_for_memory(error);
 
     if (!signer->public_key || verify_locally(signer, input, *ret))
-        return CLI_OK;
+        return KM_OK;
 
-    return CALL_FAILURE(CLI_FAILED, error,
-                        "the signature does not match the key's CKA_PUBLIC_KEY_INFO (%s); "
-                        "check the server's back end",
-                        km_openssl_reason());
+    return km_fail(error, KM_ERR_CRYPTO,
+                   "the signature does not match the key's CKA_PUBLIC_KEY_INFO (%s); "
+                   "check the server's back end",
+                   km_openssl_reason());
 }
 
-enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData input,
-                            ProtobufCBinaryData signature, bool *ret_is_valid,
-                            struct km_error *error)
+enum km_err signer_verify(const struct signer *signer, ProtobufCBinaryData input,
+                          ProtobufCBinaryData signature, bool *ret_is_valid, struct km_error *error)
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
@@ -333,14 +331,13 @@ enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData inp
 
     if (signer->public_key) {
         *ret_is_valid = verify_locally(signer, input, signature);
-        return CLI_OK;
+        return KM_OK;
     }
 
-    enum cli_exit code = sign_or_verify(signer, input, &signature, &reply, error);
-    if (code != CLI_OK && error->rv != CKR_SIGNATURE_INVALID &&
-        error->rv != CKR_SIGNATURE_LEN_RANGE)
-        return code;
+    enum km_err err = sign_or_verify(signer, input, &signature, &reply, error);
+    if (err != KM_OK && error->rv != CKR_SIGNATURE_INVALID && error->rv != CKR_SIGNATURE_LEN_RANGE)
+        return err;
 
-    *ret_is_valid = code == CLI_OK;
-    return CLI_OK;
+    *ret_is_valid = err == KM_OK;
+    return KM_OK;
 }

@@ -33,8 +33,8 @@ struct signer {
 void signer_init(struct login *login, const Kmw__Object *object, struct signer *ret);
 
 /* Reads the attributes of `version`, which is borrowed. Close `ret` also after a failure. */
-enum cli_exit signer_try_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret,
-                              struct km_error *error);
+enum km_err signer_try_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret,
+                            struct km_error *error);
 
 /* Frees the content of `signer`. A zeroed struct is fine. */
 void signer_close(struct signer *signer);
@@ -59,11 +59,11 @@ ProtobufCBinaryData signer_input(const struct signer *signer, ProtobufCBinaryDat
                                  uint8_t buffer[EVP_MAX_MD_SIZE]);
 
 /* Lets the cluster sign `input`. Free ret->data with OPENSSL_free, also after a failure. */
-enum cli_exit signer_try_sign(const struct signer *signer, ProtobufCBinaryData input,
-                              ProtobufCBinaryData *ret, struct km_error *error);
+enum km_err signer_try_sign(const struct signer *signer, ProtobufCBinaryData input,
+                            ProtobufCBinaryData *ret, struct km_error *error);
 
 /* Checks a signature here, or a MAC in the cluster. A mismatch is not a failure. The caller checks
  * the version's may_verify. */
-enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData input,
-                            ProtobufCBinaryData signature, bool *ret_is_valid,
-                            struct km_error *error);
+enum km_err signer_verify(const struct signer *signer, ProtobufCBinaryData input,
+                          ProtobufCBinaryData signature, bool *ret_is_valid,
+                          struct km_error *error);

@@ -59,7 +59,7 @@ void agent_bytes_free(ProtobufCBinaryData *bytes)
 static enum km_err new_data_key(struct km_secret *ret, struct km_error *error)
 {
     if (km_secret_new(ret, DATA_KEY_LEN) != KM_OK)
-        return km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY);
+        return km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY);
     return KM_OK;
 }
 
@@ -141,9 +141,7 @@ enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plain
     KM_TRY(make_binding(cipher, output, &binding, error));
 
     wrapping.aad = km_bytes(&binding, sizeof(binding));
-    if (key_request_wrap(cipher->login, &wrapping, &data_key, &header->wrapped_key, error) !=
-        CLI_OK)
-        return login_classify(error);
+    KM_TRY(key_request_wrap(cipher->login, &wrapping, &data_key, &header->wrapped_key, error));
 
     cipher->version = wrapping.key.version;
     *ret = output;
@@ -158,12 +156,13 @@ bool agent_has_format(const struct agent_cipher *cipher, ProtobufCBinaryData cip
 }
 
 static enum km_err explain_failed_unwrap(const struct agent_cipher *cipher,
-                                         const struct origin *origin, struct km_error *error)
+                                         const struct origin *origin, enum km_err err,
+                                         struct km_error *error)
 {
     char hex[KM_HEX_SIZE(SERIES_LEN)];
 
     if (error->rv != CKR_ENCRYPTED_DATA_INVALID && error->rv != CKR_AEAD_DECRYPT_FAILED)
-        return login_classify(error);
+        return err;
     if (km_bytes_equal(cipher->key->series, km_bytes(origin->series, SERIES_LEN)))
         return km_fail(error, KM_ERR_ARG,
                        "the ciphertext was modified, or was made with other associated data");
@@ -198,9 +197,11 @@ enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData
     KM_TRY(make_binding(cipher, ciphertext, &binding, error));
 
     wrapping.aad = km_bytes(&binding, sizeof(binding));
-    if (key_request_unwrap(cipher->login, &wrapping, &header->wrapped_key, &data_key, error) !=
-        CLI_OK)
-        return explain_failed_unwrap(cipher, &header->origin, error);
+
+    enum km_err err =
+        key_request_unwrap(cipher->login, &wrapping, &header->wrapped_key, &data_key, error);
+    if (err)
+        return explain_failed_unwrap(cipher, &header->origin, err, error);
     if (!aes_gcm(false /* encrypts */, &data_key, km_bytes(header + 1, output.len), output.data))
         return km_fail(error, KM_ERR_ARG, "the ciphertext's data key does not fit its text");
 
@@ -228,8 +229,7 @@ enum km_err agent_decrypt_vault_format(const struct agent_cipher *cipher,
                        "a ciphertext in Vault's format is accepted only without associated data; "
                        "decrypt it with Vault, and encrypt the text again");
 
-    if (key_request_gcm(cipher->login, &wrapping, &iv, data, &reply, error) != CLI_OK)
-        return login_classify(error);
+    KM_TRY(key_request_gcm(cipher->login, &wrapping, &iv, data, &reply, error));
 
     const ProtobufCBinaryData plaintext = reply->use->data;
     enum km_err err = allocate(plaintext.len, ret, error);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Encrypts texts of any length under an AES key of the cluster. The functions log nothing, and
- * their errors are those of login_classify, or KM_ERR_NOMEM or KM_ERR_CRYPTO. The caller frees
+ * their errors are those of login_try_call, or KM_ERR_NOMEM or KM_ERR_CRYPTO. The caller frees
  * results with agent_bytes_free. Any thread.
  */
 #pragma once

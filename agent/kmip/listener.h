@@ -5,6 +5,7 @@
  */
 #pragma once
 
+#include "common/program/status.h"
 #include "libclient/login.h"
 
 #define KMIP_PORT "5696" /* assigned by IANA */

@@ -15,22 +15,26 @@
 
 #define LABEL_SIZE (KM_NAME_MAX + 1 + KM_KMIP_NAME_MAX + 1)
 
-static enum kmip_result result_of(struct kmip_call *call, enum cli_exit code)
+static enum kmip_result result_of(struct kmip_call *call, enum km_err err)
 {
     call->may_have_changed |= login_may_have_changed();
     if (call->caller)
         call->longest_call_ms = login_longest_call_ms(call->caller->login);
 
-    if (code == CLI_OK)
+    if (err == KM_OK)
         return KMIP_OK;
 
     if (call->error.rv == CKR_USER_TYPE_INVALID)
         return KMIP_AUTHENTICATION_FAILED;
 
-    switch (login_classify(&call->error)) {
+    switch (err) {
     case KM_ERR_DENIED:
+    case KM_ERR_NAME_TAKEN:
+    case KM_ERR_PENDING:
+    case KM_ERR_PROHIBITED:
         return KMIP_PERMISSION_DENIED;
     case KM_ERR_ARG:
+    case KM_ERR_ALGORITHM:
         return KMIP_INVALID_FIELD;
     default: /* also KM_ERR_NOT_FOUND, which may mean that a new policy hides the key */
         return KMIP_GENERAL_FAILURE;
@@ -52,10 +56,9 @@ enum kmip_result kmip_connect(struct login *login, char ret_name_space[KM_NAME_M
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct kmip_call call = {0};
 
-    enum cli_exit code =
-        login_try_call(login, &request, false /* is_change */, &reply, &call.error);
+    enum km_err err = login_try_call(login, &request, false /* is_change */, &reply, &call.error);
     *error = call.error;
-    KM_TRY(result_of(&call, code));
+    KM_TRY(result_of(&call, err));
 
     if (!km_is_name(reply->kmip_namespace->key_namespace)) {
         km_error_set(error, CLUSTER_MALFORMED_REPLY);

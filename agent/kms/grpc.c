@@ -197,9 +197,10 @@ static enum km_err execute(struct grpc_call *call, void *arg, struct km_arena *a
 static const char *status_of(enum km_err err)
 {
     static const char *const statuses[] = {
-        [KM_ERR_ARG] = "3",          /* INVALID_ARGUMENT */
-        [KM_ERR_NOT_FOUND] = "5",    /* NOT_FOUND */
-        [KM_ERR_DENIED] = "7",       /* PERMISSION_DENIED */
+        [KM_ERR_ARG] = "3",                                    /* INVALID_ARGUMENT */
+        [KM_ERR_ALGORITHM] = "3",    [KM_ERR_NOT_FOUND] = "5", /* NOT_FOUND */
+        [KM_ERR_DENIED] = "7",                                 /* PERMISSION_DENIED */
+        [KM_ERR_PENDING] = "7",      [KM_ERR_PROHIBITED] = "7",
         [KM_ERR_TOO_LARGE] = "8",    /* RESOURCE_EXHAUSTED */
         [KM_ERR_UNSUPPORTED] = "12", /* UNIMPLEMENTED */
     };

@@ -91,12 +91,9 @@ static enum km_err encrypt_seed(const struct kms *kms, ProtobufCBinaryData seed,
 
     if (seed.len > PLAINTEXT_MAX)
         return km_fail(error, KM_ERR_TOO_LARGE, "the plaintext exceeds %d bytes", PLAINTEXT_MAX);
-    if (key_resolve_object(kms->login, (struct key_selector){.label = kms->key},
-                           &(uint64_t){CKO_SECRET_KEY}, 1, &reply, &key, error) != CLI_OK)
-        return login_classify(error);
-    if (key_request_show(kms->login, key_reference(key->id, 0 /* version */), &shown, error) !=
-        CLI_OK)
-        return login_classify(error);
+    KM_TRY(key_resolve_object(kms->login, (struct key_selector){.label = kms->key},
+                              &(uint64_t){CKO_SECRET_KEY}, 1, &reply, &key, error));
+    KM_TRY(key_request_show(kms->login, key_reference(key->id, 0 /* version */), &shown, error));
 
     struct agent_cipher cipher = {.login = kms->login,
                                   .key = key,

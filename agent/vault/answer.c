@@ -17,10 +17,14 @@ static unsigned status_of(enum km_err err)
 {
     switch (err) {
     case KM_ERR_ARG:
+    case KM_ERR_ALGORITHM:
     case KM_ERR_EXISTS:
         return MHD_HTTP_BAD_REQUEST;
     case KM_ERR_DENIED:
     case KM_ERR_IDENTITY:
+    case KM_ERR_NAME_TAKEN:
+    case KM_ERR_PENDING:
+    case KM_ERR_PROHIBITED:
         return MHD_HTTP_FORBIDDEN;
     case KM_ERR_NOT_FOUND:
         return MHD_HTTP_NOT_FOUND;
@@ -61,7 +65,7 @@ enum km_err agent_check_cluster(struct agent *agent, struct km_error *error)
     Kmw__Object *object = NULL;
 
     /* Any search will do, whatever it finds. */
-    bool has_failed = login_try_find(agent->login, CKO_DATA, "1", &reply, &object, error) != CLI_OK;
+    bool has_failed = login_try_find(agent->login, CKO_DATA, "1", &reply, &object, error) != KM_OK;
     bool is_unavailable = has_failed && login_is_unavailable(error);
 
     agent->is_cluster_unavailable = is_unavailable;

@@ -52,7 +52,7 @@ static enum km_err read_once(struct agent *agent, const char *name, uint32_t ver
         return km_fail(error, KM_ERR_CLOSED, "the token is unavailable");
 
     enum km_err err = kv_read(agent->login, name, version, &body, error);
-    if (err == KM_ERR_NET)
+    if (err == KM_ERR_NO_ACCESS || err == KM_ERR_REFUSED || (err && login_is_unavailable(error)))
         agent->is_cluster_unavailable = true;
     if (err)
         return err;

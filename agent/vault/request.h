@@ -59,7 +59,7 @@ struct agent_mount {
 
 /* Executes a request. `*ret` becomes the member `data` of Vault's response envelope, also after an
  * error. After success, json_null() stands for status 204, and NULL for a lack of memory. The
- * errors are those of login_classify, from which answer.c chooses the status. */
+ * errors are those of login_try_call, from which answer.c chooses the status. */
 typedef enum km_err agent_handler_fn(struct agent *agent, const struct agent_request *request,
                                      json_t **ret, struct km_error *error);
 

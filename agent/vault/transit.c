@@ -222,7 +222,7 @@ static enum km_err execute_batch(const struct use *use, struct transit_key *key,
             err = execute_item(use, key, request, item, &result, error);
 
         /* A caller may discard an item that failed, so an outage or a denial ends the batch. */
-        if (err && err != KM_ERR_ARG && err != KM_ERR_NOT_FOUND)
+        if (err && err != KM_ERR_ARG && err != KM_ERR_ALGORITHM && err != KM_ERR_NOT_FOUND)
             return err;
         if (err) {
             n_failed++;

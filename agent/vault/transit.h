@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The parts of Vault's transit API (docs/reference/vault.md). The errors are those of
- * login_classify. Any thread.
+ * login_try_call. Any thread.
  */
 #pragma once
 

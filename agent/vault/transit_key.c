@@ -53,10 +53,8 @@ enum km_err transit_key_open(struct transit_key *key, uint64_t likely_class, str
     /* Clients name thousands of new keys by hashes, and look for each before they create it. */
     const struct key_selector selector = {.label = key->label, .skips_fingerprints = true};
 
-    if (key_resolve_object(key->agent->login, selector, classes, KM_COUNT(classes), &key->found,
-                           &key->object, error) != CLI_OK)
-        return login_classify(error);
-    return KM_OK;
+    return key_resolve_object(key->agent->login, selector, classes, KM_COUNT(classes), &key->found,
+                              &key->object, error);
 }
 
 void transit_key_close(struct transit_key *key)
@@ -71,9 +69,7 @@ static enum km_err fetch_versions(struct transit_key *key, struct km_error *erro
 {
     Kmw__Key reference = key_reference(key->object->id, 0 /* version */);
 
-    if (!key->shown && key_request_show(key->agent->login, reference, &key->shown, error) != CLI_OK)
-        return login_classify(error);
-    return KM_OK;
+    return key->shown ? KM_OK : key_request_show(key->agent->login, reference, &key->shown, error);
 }
 
 /* Reads the key's present state, replacing what `key` held. */
@@ -122,11 +118,13 @@ static enum km_err open_signer(struct transit_key *key, const Kmw__KeyInfo *vers
         return KM_OK;
 
     signer_close(&key->signer);
-    if (signer_try_open(key->agent->login, version, &key->signer, error) == CLI_OK)
-        return KM_OK;
 
-    signer_close(&key->signer);
-    return login_classify(error);
+    enum km_err err = signer_try_open(key->agent->login, version, &key->signer, error);
+    if (err)
+        signer_close(&key->signer);
+
+    /* It is the key that is not supported, and not the request's method. */
+    return err == KM_ERR_UNSUPPORTED ? KM_ERR_ARG : err;
 }
 
 enum km_err transit_key_select(struct transit_key *key, uint32_t number, struct km_error *error)
@@ -139,8 +137,7 @@ enum km_err transit_key_select(struct transit_key *key, uint32_t number, struct 
         Kmw__Key reference = key_reference(key->object->id, 0 /* version */);
         Kmw__Reply *confirmed = NULL;
 
-        if (key_request_show_confirmed(key->agent->login, reference, &confirmed, error) != CLI_OK)
-            return login_classify(error);
+        KM_TRY(key_request_show_confirmed(key->agent->login, reference, &confirmed, error));
 
         signer_close(&key->signer);
         cluster_free_reply(&key->shown);
@@ -165,8 +162,7 @@ enum km_err transit_key_list(struct agent *agent, const struct agent_request *re
     json_auto_t *names = json_array();
 
     (void)request;
-    if (key_try_find(agent->login, &selector, &list, error) != CLI_OK)
-        return login_classify(error);
+    KM_TRY(key_try_find(agent->login, &selector, &list, error));
 
     key_list_sort(&list);
     for (size_t i = 0; i < list.n; i++) {
@@ -339,12 +335,15 @@ static enum km_err generate(struct transit_key *key, const struct key_algorithm 
 
     if (new_key_try_init(&options, algorithm->key_type, &new_key, NULL) != KM_OK)
         return km_fail(error, KM_ERR_CRYPTO, "cannot choose the key's id");
-    if (new_key_generate(key->agent->login, &new_key, algorithm, error) == CLI_OK)
+
+    enum km_err err = new_key_generate(key->agent->login, &new_key, algorithm, error);
+    if (!err)
         return load(key, error);
 
     /* Replicas of an application all create their key when they start, and only one can win. */
-    enum km_err err = login_classify(error);
-    if (err == KM_ERR_DENIED && load(key, &ignored) == KM_OK)
+    bool may_exist = err == KM_ERR_NAME_TAKEN || err == KM_ERR_DENIED || err == KM_ERR_PROHIBITED ||
+                     err == KM_ERR_PENDING;
+    if (may_exist && load(key, &ignored) == KM_OK)
         return KM_OK;
     return err;
 }
@@ -391,9 +390,7 @@ static enum km_err send_change(struct transit_key *key, ProtobufCMessage *body,
 {
     Kmw__Request request = km_request_of(body);
 
-    if (login_try_call(key->agent->login, &request, true /* is_change */, NULL, error) != CLI_OK)
-        return login_classify(error);
-    return KM_OK;
+    return login_try_call(key->agent->login, &request, true /* is_change */, NULL, error);
 }
 
 static enum km_err mark_object(struct transit_key *key, ProtobufCBinaryData id, bool is_allowed,
@@ -524,9 +521,7 @@ enum km_err transit_key_delete(struct agent *agent, const struct agent_request *
                        key.label);
 
     Kmw__Key reference = key_reference(key.object->id, 0 /* all versions */);
-    if (key_request_destroy(agent->login, reference, false /* cancels */, &erase_ms, error) !=
-        CLI_OK)
-        return login_classify(error);
+    KM_TRY(key_request_destroy(agent->login, reference, false /* cancels */, &erase_ms, error));
 
     *ret = json_null();
     return KM_OK;

@@ -152,8 +152,7 @@ static enum km_err sign(struct transit_key *key, const json_t *item, bool is_for
 
     KM_TRY(select_for_signing(key, agent_number(item, "key_version"), error));
     KM_TRY(prepare(key, item, &message, error));
-    if (signer_try_sign(&key->signer, message.input, &signature, error) != CLI_OK)
-        return login_classify(error);
+    KM_TRY(signer_try_sign(&key->signer, message.input, &signature, error));
 
     uint32_t version = key->signer.object->key_version;
     json_t *text = transit_encode(version, signature, is_on(item, IS_JWS));
@@ -197,8 +196,7 @@ enum km_err transit_verify(struct transit_key *key, const json_t *item, json_t *
     KM_TRY(prepare(key, item, &message, error));
 
     ProtobufCBinaryData value = km_bytes(json_string_value(decoded), json_string_length(decoded));
-    if (signer_verify(&key->signer, message.input, value, &is_valid, error) != CLI_OK)
-        return login_classify(error);
+    KM_TRY(signer_verify(&key->signer, message.input, value, &is_valid, error));
 
     *ret = json_pack("{s:b}", "valid", is_valid);
     return KM_OK;

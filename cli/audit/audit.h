@@ -98,8 +98,8 @@ enum cli_exit audit_select_key(struct audit_cluster *cluster, const char *name, 
 /* --- lookup.c: requests that a search can do without. These log nothing. --- */
 
 /* A call_fn with a short timeout. It fails at once if audit_lookups_have_stopped. */
-enum cli_exit audit_look_up(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
-                            struct km_error *error);
+enum km_err audit_look_up(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
+                          struct km_error *error);
 
 /* True after a timeout, or after a few denials. */
 bool audit_lookups_have_stopped(void);

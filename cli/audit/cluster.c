@@ -91,7 +91,8 @@ static Kmw__Reply *call(struct audit_source *source, Kmw__Request *request)
     source->code = CLI_CONF;
     source->error.rv = 0;
     if (source->client)
-        source->code = cluster_try_call(source->client, request, &reply, &source->error);
+        source->code =
+            cli_status_of(cluster_try_call(source->client, request, &reply, &source->error));
     if (source->error.rv != 0 && !cli_is_refusal(source->code))
         source->code = CLI_REFUSED;
     else if (source->code == CLI_UNREACHABLE)

@@ -195,7 +195,7 @@ static void match(struct search *search, const Kmw__TokenInfo *token, struct key
     KM_CLEANUP(key_list_free) struct key_list list = {0};
     char id[AUDIT_ID_SIZE];
 
-    if (key_match(&source, &selector, &list, &(struct km_error){0}) != CLI_OK)
+    if (key_match(&source, &selector, &list, &(struct km_error){0}) != KM_OK)
         return;
 
     for (size_t i = 0; i < list.n; i++)

@@ -18,18 +18,18 @@ bool audit_lookups_have_stopped(void)
     return has_timed_out || n_denials >= DENIALS_MAX;
 }
 
-enum cli_exit audit_look_up(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
-                            struct km_error *error)
+enum km_err audit_look_up(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
+                          struct km_error *error)
 {
     if (audit_lookups_have_stopped())
-        return CLI_UNREACHABLE;
+        return KM_ERR_NET;
 
     request->timeout_ms = LOOKUP_TIMEOUT_MS;
 
-    enum cli_exit code = cluster_try_call(client, request, ret, error);
-    n_denials += code == CLI_DENIED;
-    has_timed_out = code != CLI_OK && !cli_is_refusal(code);
-    return code;
+    enum km_err err = cluster_try_call(client, request, ret, error);
+    n_denials += cli_status_of(err) == CLI_DENIED;
+    has_timed_out = err && !cluster_is_refusal(err);
+    return err;
 }
 
 Kmw__Reply *audit_look_up_body(ProtobufCMessage *body)

@@ -40,8 +40,8 @@ unsigned approval_votes_missing(const Kmw__ApprovalInfo *approval)
     return most;
 }
 
-static enum cli_exit send_vote(struct km_client *client, Kmw__Request__OpCase op, uint64_t id,
-                               struct km_error *error)
+static enum km_err send_vote(struct km_client *client, Kmw__Request__OpCase op, uint64_t id,
+                             struct km_error *error)
 {
     Kmw__ApprovalVote body = KMW__APPROVAL_VOTE__INIT;
     Kmw__Request request = KMW__REQUEST__INIT;
@@ -71,11 +71,11 @@ static bool lacks_own_vote(struct km_client *client, const Kmw__ApprovalInfo *ap
 static void cast_own_vote(struct waiter *waiter)
 {
     struct km_error error = {0};
-    enum cli_exit code =
+    enum km_err err =
         send_vote(waiter->client, KMW__REQUEST__OP_APPROVAL_APPROVE, waiter->id, &error);
 
-    waiter->has_tried_vote = code != CLI_UNREACHABLE;
-    if (code == CLI_OK)
+    waiter->has_tried_vote = err != KM_ERR_NET;
+    if (err == KM_OK)
         fputs("Your own vote is counted.\n", stderr);
     else
         km_log(KM_LOG_WARN, "cannot cast your own vote: %s", error.reason);
@@ -97,7 +97,7 @@ static void report_progress(struct waiter *waiter, unsigned n_missing)
     waiter->n_missing = n_missing;
 }
 
-static enum cli_exit describe_end(const Kmw__ApprovalInfo *approval, struct km_error *error)
+static enum km_err describe_end(const Kmw__ApprovalInfo *approval, struct km_error *error)
 {
     if (strcmp(approval->state, "used") == 0)
         km_error_set(error, "was used by another command; check whether that made the change");
@@ -110,11 +110,11 @@ static enum cli_exit describe_end(const Kmw__ApprovalInfo *approval, struct km_e
         km_error_set(error, "is void because the policy has changed; repeat the command");
 
     km_error_set(error, "approval " ID_FORMAT " %s", approval->id, error->reason);
-    return strcmp(approval->state, "rejected") == 0 ? CLI_DENIED : CLI_REFUSED;
+    return strcmp(approval->state, "rejected") == 0 ? KM_ERR_DENIED : KM_ERR_REFUSED;
 }
 
-/* Returns CLI_PROCEED if the wait continues. */
-static enum cli_exit poll_approval(struct waiter *waiter, struct km_error *error)
+/* Returns KM_ERR_PENDING if the wait continues. */
+static enum km_err poll_approval(struct waiter *waiter, struct km_error *error)
 {
     Kmw__ApprovalList body = KMW__APPROVAL_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
@@ -123,17 +123,17 @@ static enum cli_exit poll_approval(struct waiter *waiter, struct km_error *error
     body.id = waiter->id;
 
     /* An approval is replicated, so it outlasts an outage. */
-    enum cli_exit code = cluster_try_call(waiter->client, &request, &reply, error);
-    if (code == CLI_UNREACHABLE && (uint64_t)km_utc_ms() < waiter->expires_ms)
-        return CLI_PROCEED;
-    if (code != CLI_OK)
-        return code;
+    enum km_err err = cluster_try_call(waiter->client, &request, &reply, error);
+    if (err == KM_ERR_NET && (uint64_t)km_utc_ms() < waiter->expires_ms)
+        return KM_ERR_PENDING;
+    if (err != KM_OK)
+        return err;
     if (reply->approvals->n_approvals != 1)
-        return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
+        return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 
     const Kmw__ApprovalInfo *approval = reply->approvals->approvals[0];
     if (strcmp(approval->state, "approved") == 0)
-        return CLI_OK;
+        return KM_OK;
     if (strcmp(approval->state, "pending") != 0)
         return describe_end(approval, error);
 
@@ -142,39 +142,39 @@ static enum cli_exit poll_approval(struct waiter *waiter, struct km_error *error
         cast_own_vote(waiter);
     else
         report_progress(waiter, approval_votes_missing(approval));
-    return CLI_PROCEED;
+    return KM_ERR_PENDING;
 }
 
-static enum cli_exit wait_for_votes(struct km_client *client, uint64_t id, struct km_error *error)
+static enum km_err wait_for_votes(struct km_client *client, uint64_t id, struct km_error *error)
 {
     struct waiter waiter = {.client = client, .id = id, .expires_ms = UINT64_MAX};
     struct km_error cause = {0};
     const int64_t start_ms = km_boot_ms();
-    enum cli_exit code;
+    enum km_err err;
 
     fflush(stdout);
-    while ((code = poll_approval(&waiter, &cause)) == CLI_PROCEED)
+    while ((err = poll_approval(&waiter, &cause)) == KM_ERR_PENDING)
         sleep(POLL_S);
     approval_wait.spent_ms += km_boot_ms() - start_ms;
 
     /* `error` keeps the code of the request's own refusal, which callers may interpret. */
-    if (code != CLI_OK) {
+    if (err != KM_OK) {
         km_error_copy(error, cause.reason, cause.cause_len);
         error->request = cause.request;
         error->request.approval_id = id;
     }
-    return code;
+    return err;
 }
 
 /* The objects changed during the wait for `previous`, so the server opened the new approval `id`.
  * Withdraws it, because the requester has not seen what it would allow. */
-static enum cli_exit give_up(struct km_client *client, uint64_t id, uint64_t previous,
-                             struct km_error *error)
+static enum km_err give_up(struct km_client *client, uint64_t id, uint64_t previous,
+                           struct km_error *error)
 {
     send_vote(client, KMW__REQUEST__OP_APPROVAL_REJECT, id, NULL);
 
     /* Keep `previous` if another command has just used it, and may need it for its retries. */
-    if (wait_for_votes(client, previous, error) == CLI_OK) {
+    if (wait_for_votes(client, previous, error) == KM_OK) {
         send_vote(client, KMW__REQUEST__OP_APPROVAL_REJECT, previous, NULL);
         km_error_set(error,
                      "approval " ID_FORMAT " no longer applies, because its objects have changed; "
@@ -182,33 +182,33 @@ static enum cli_exit give_up(struct km_client *client, uint64_t id, uint64_t pre
                      previous);
     }
 
-    return CLI_REFUSED;
+    return KM_ERR_REFUSED;
 }
 
-enum cli_exit approval_obtain(struct km_client *client, Kmw__Request *request, uint64_t id,
-                              uint64_t previous, struct km_error *error)
+enum km_err approval_obtain(struct km_client *client, Kmw__Request *request, uint64_t id,
+                            uint64_t previous, struct km_error *error)
 {
-    enum cli_exit code;
+    enum km_err err;
 
     /* After a rejection, do not vote or wait for the command's other parts. */
-    if (!cli_options.waits_for_approval || !error || approval_wait.has_failed)
-        return CLI_PENDING;
+    if (!cli_options.waits_for_approval || approval_wait.has_failed)
+        return KM_ERR_PENDING;
 
     /* The same approval is pending again if a voter was revoked at the last moment. */
     if (previous == 0 || previous == id)
-        code = wait_for_votes(client, id, error);
+        err = wait_for_votes(client, id, error);
     else
-        code = give_up(client, id, previous, error);
+        err = give_up(client, id, previous, error);
 
-    if (code == CLI_OK && approval_wait.recheck)
-        code = approval_wait.recheck(error);
+    if (err == KM_OK && approval_wait.recheck)
+        err = approval_wait.recheck(error);
 
     /* The client session may have expired. Its change was refused, so a new one is safe. */
-    if (code == CLI_OK && request->change)
-        code = cluster_try_register(client, request->change, error);
+    if (err == KM_OK && request->change)
+        err = cluster_try_register(client, request->change, error);
 
-    approval_wait.has_failed = code != CLI_OK;
-    if (code == CLI_OK)
+    approval_wait.has_failed = err != KM_OK;
+    if (err == KM_OK)
         *error = (struct km_error){0};
-    return code;
+    return err;
 }

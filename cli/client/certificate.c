@@ -720,7 +720,8 @@ static enum cli_exit destroy_object(struct login *login, const Kmw__KeyInfo *obj
     body.id = object->id;
 
     /* Another import may have removed it. */
-    enum cli_exit code = login_try_call(login, &request, true /* is_change */, NULL, &error);
+    enum cli_exit code =
+        cli_status_of(login_try_call(login, &request, true /* is_change */, NULL, &error));
     if (code == CLI_OK || error.rv == CKR_OBJECT_HANDLE_INVALID)
         return CLI_OK;
 
@@ -763,7 +764,8 @@ static enum cli_exit find_unrelated(struct login *login, const Kmw__KeyInfo *ver
     key_template_add(&template, CKA_VALUE, der, (size_t)len);
     body.template_ = &template.message;
 
-    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, &error);
+    enum cli_exit code =
+        cli_status_of(login_try_call(login, &request, false /* is_change */, &reply, &error));
 
     OPENSSL_free(der);
     if (code != CLI_OK)

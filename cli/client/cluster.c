@@ -37,8 +37,6 @@ static struct km_client *command_client;
 static Kmw__Reply **kept_replies;
 static size_t n_kept_replies;
 
-static bool is_dry_run_due; /* the next change is sent as a dry run */
-
 /* The longest round trip between servers in the last status. */
 static unsigned longest_round_trip_ms = ROUND_TRIP_MS;
 
@@ -150,38 +148,33 @@ unsigned cluster_connect_for_reconfigure(unsigned timeout_s)
 
 /* --- requests --- */
 
-/* As cluster_try_call, without --wait and --dry-run. Sets `*ret_approval` as call_send does. */
-static enum cli_exit send_request(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
-                                  uint64_t *ret_approval, struct km_error *error)
+static enum km_err send_and_tell(call_fn send, struct km_client *client, Kmw__Request *request,
+                                 Kmw__Reply **ret, struct km_error *error)
 {
     KM_WAITING_FOR("%s",
                    km_request_may_be_slow(request) ? "the cluster to create the key" : ANY_REPLY);
-    const char *approval_remedy = NULL;
 
-    if (cli_invocation.command->flags & CLI_TAKES_WAIT)
-        approval_remedy = "keep the same arguments, and add --wait to wait for the votes";
-    return call_send(client, request, approval_remedy, ret, ret_approval, error);
+    return send(client, request, ret, error);
 }
 
 void cluster_confirm_or_exit(const char *question)
 {
-    is_dry_run_due = cli_options.confirm.dry_run;
-    if (!is_dry_run_due)
+    call_hooks.is_dry_run_due = cli_options.confirm.dry_run;
+    if (!call_hooks.is_dry_run_due)
         cli_confirm_or_exit(question);
 }
 
 /* Does not return. The servers refuse an operation that has no dry run, so nothing can change. */
-static void finish_dry_run(struct km_client *client, Kmw__Request request)
+static void finish_dry_run(call_fn send, struct km_client *client, Kmw__Request request)
 {
     struct km_error error = {0};
     Kmw__Reply *reply = NULL;
-    uint64_t approval;
 
     request.dry_run = true;
     request.change = NULL;
     fflush(stdout);
 
-    enum cli_exit code = send_request(client, &request, &reply, &approval, &error);
+    enum cli_exit code = cli_status_of(send_and_tell(send, client, &request, &reply, &error));
     if (code != CLI_OK)
         cli_exit(cli_fail(code, &error));
     if (reply->reason[0] != '\0')
@@ -191,51 +184,31 @@ static void finish_dry_run(struct km_client *client, Kmw__Request request)
     cli_exit(cli_confirm("" /* a dry run asks nothing */));
 }
 
-enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
-                               struct km_error *error)
+static enum km_err send_with_options(call_fn send, struct km_client *client, Kmw__Request *request,
+                                     Kmw__Reply **ret, struct km_error *error)
 {
     bool is_part_of_login = request->op_case == KMW__REQUEST__OP_TOKEN_LIST ||
                             request->op_case == KMW__REQUEST__OP_LOGIN;
 
-    if (is_dry_run_due && !is_part_of_login)
-        finish_dry_run(client, *request);
+    if (call_hooks.is_dry_run_due && !is_part_of_login)
+        finish_dry_run(send, client, *request);
 
     for (uint64_t previous = 0, pending;; previous = pending) {
-        enum cli_exit code = send_request(client, request, ret, &pending, error);
-        if (code == CLI_OK || pending == 0)
-            return code;
+        enum km_err err = send_and_tell(send, client, request, ret, error);
+        if (err != KM_ERR_PENDING || !error)
+            return err;
 
-        code = approval_obtain(client, request, pending, previous, error);
-        if (code != CLI_OK)
-            return code;
+        pending = error->request.approval_id;
+        KM_TRY(approval_obtain(client, request, pending, previous, error));
     }
 }
 
-enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret)
+void cluster_apply_options(const struct cli_command *command)
 {
-    struct km_error error = {0};
-    enum cli_exit code = cluster_try_call(client, request, ret, &error);
-
-    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
-}
-
-enum cli_exit cluster_try_register(struct km_client *client, Kmw__Change *ret,
-                                   struct km_error *error)
-{
-    Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
-    Kmw__Request request = km_request_of(&body.base);
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-
-    kmw__change__init(ret);
-    if (is_dry_run_due) /* it needs no session */
-        return CLI_OK;
-
-    KM_TRY(cluster_try_call(client, &request, &reply, error));
-
-    ret->session = reply->client_register->session;
-    ret->history = reply->history;
-    ret->number = 1;
-    return CLI_OK;
+    call_hooks.wrap = send_with_options;
+    if (command->flags & CLI_TAKES_WAIT)
+        call_hooks.approval_remedy =
+            "keep the same arguments, and add --wait to wait for the votes";
 }
 
 enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret)
@@ -243,12 +216,12 @@ enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request,
     struct km_error error = {0};
     Kmw__Change change;
 
-    enum cli_exit code = cluster_try_register(client, &change, &error);
+    enum cli_exit code = cli_status_of(cluster_try_register(client, &change, &error));
     if (code != CLI_OK)
         return cli_fail(code, &error);
 
     request->change = &change;
-    code = cluster_call(client, request, ret);
+    code = CLI_LOGGED(cluster_try_call, client, request, ret);
     request->change = NULL;
     return code;
 }
@@ -258,7 +231,7 @@ enum cli_exit cluster_list_tokens(struct km_client *client, Kmw__Reply **ret)
     Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
 
-    return cluster_call(client, &request, ret);
+    return CLI_LOGGED(cluster_try_call, client, &request, ret);
 }
 
 /* --- the status, and requests to single servers --- */
@@ -287,7 +260,7 @@ enum cli_exit cluster_try_status(struct km_client *client, Kmw__Reply **ret, str
     Kmw__ClusterStatus status = KMW__CLUSTER_STATUS__INIT;
     Kmw__Request request = km_request_of(&status.base);
 
-    KM_TRY(cluster_try_call(client, &request, ret, error));
+    KM_TRY(cli_status_of(cluster_try_call(client, &request, ret, error)));
     remember_round_trips((*ret)->cluster_status);
     return CLI_OK;
 }
@@ -402,7 +375,7 @@ enum cli_exit cluster_try_call_server(const Kmw__Server *server, Kmw__Request *r
         return CALL_FAILURE(CLI_FAILED, error, "cannot create a client for server %s",
                             server->name);
 
-    return cluster_try_call(client, request, ret, error);
+    return cli_status_of(cluster_try_call(client, request, ret, error));
 }
 
 enum cli_exit cluster_fetch_status(struct km_client *client, Kmw__Reply **ret)
@@ -524,7 +497,8 @@ enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
 
     for (;;) {
         struct km_error error = {0};
-        enum cli_exit result = cluster_try_call(cluster_connect(), request, NULL, &error);
+        enum cli_exit result =
+            cli_status_of(cluster_try_call(cluster_connect(), request, NULL, &error));
         const int64_t end_ms = start_ms + approval_wait.spent_ms + (int64_t)timeout_s * 1000;
 
         /* Give up after a failed --wait, because a retry could open a new approval. */
@@ -598,7 +572,7 @@ Kmw__Reply *cluster_call_or_exit(ProtobufCMessage *body)
     Kmw__Request request = km_request_of(body);
     Kmw__Reply *reply = NULL;
 
-    cli_exit_on_failure(cluster_call(cluster_connect(), &request, &reply));
+    cli_exit_on_failure(CLI_LOGGED(cluster_try_call, cluster_connect(), &request, &reply));
     return keep_reply(reply);
 }
 
@@ -619,7 +593,7 @@ const Kmw__TokenInfo *cluster_require_token(struct km_client *client, const char
     Kmw__Reply *reply = NULL;
     Kmw__TokenInfo *token = NULL;
 
-    enum cli_exit code = call_find_token(cluster_try_call, client, label, &reply, &token, &error);
+    enum cli_exit code = cli_status_of(call_find_token(client, label, &reply, &token, &error));
     if (code != CLI_OK)
         cli_exit(cli_fail(code, &error));
 

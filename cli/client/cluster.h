@@ -74,12 +74,8 @@ const char *cluster_host_of(const char *address, char ret[CLUSTER_HOST_SIZE]);
 
 /* --- requests --- */
 
-/* Sends `request` with call_send, and applies --wait and --dry-run. */
-enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret);
-
-/* As cluster_call, but returns the reason instead of logging it. `error` may be NULL. */
-enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
-                               struct km_error *error);
+/* Applies --wait and --dry-run to the requests of `command`, and tells a terminal of slow ones. */
+void cluster_apply_options(const struct cli_command *command);
 
 /* As cli_confirm_or_exit, before a change that the servers make. With --dry-run it returns too, but
  * the next request, apart from a login, only asks the servers whether they would make its change.
@@ -91,13 +87,9 @@ void cluster_confirm_or_exit(const char *question);
 enum cli_exit cluster_try_call_server(const Kmw__Server *server, Kmw__Request *request,
                                       Kmw__Reply **ret, struct km_error *error);
 
-/* As cluster_call, for a change that must be applied exactly once even if it is retried. Registers
- * a client session and gives the request a sequence number. */
+/* As cluster_try_call, for a change that must be applied exactly once even if it is retried.
+ * Registers a client session and gives the request a sequence number. */
 enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret);
-
-/* Registers a client session, and fills `ret` for its first change. */
-enum cli_exit cluster_try_register(struct km_client *client, Kmw__Change *ret,
-                                   struct km_error *error);
 
 /* Lists the tokens that the caller can see. Sets `*ret`, whose `token_list` is not NULL, only on
  * success. */
@@ -143,7 +135,7 @@ unsigned cluster_common_level(const Kmw__ClusterStatusReply *status);
  * On failure, these log the reason and exit, so the caller must have nothing to undo or to wipe.
  * Their results are borrowed, and live as long as the process. */
 
-/* cluster_call with the command's client, for the operation `body`. */
+/* cluster_try_call with the command's client, for the operation `body`. */
 Kmw__Reply *cluster_call_or_exit(ProtobufCMessage *body);
 
 /* Likewise cluster_call_once, within `token` unless that is NULL. */

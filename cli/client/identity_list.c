@@ -20,7 +20,7 @@ enum cli_exit identity_list_try_fetch(const char *only, struct identity_list *re
 
     for (;;) {
         Kmw__Reply *reply = NULL;
-        KM_TRY(cluster_try_call(cluster_connect(), &request, &reply, error));
+        KM_TRY(cli_status_of(cluster_try_call(cluster_connect(), &request, &reply, error)));
 
         ret->pages = reallocarray(ret->pages, ret->n_pages + 1, sizeof(reply));
         km_check_allocation(ret->pages != NULL);

@@ -69,28 +69,19 @@ static const struct {
 enum cli_exit key_find_in(struct km_client *client, ProtobufCBinaryData token,
                           const struct key_selector *selector, struct key_list *ret)
 {
-    struct km_error error = {0};
-    enum cli_exit code = key_try_find_in(cluster_try_call, client, token, selector, ret, &error);
-
-    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
+    return CLI_LOGGED(key_try_find_in, client, token, selector, ret);
 }
 
 enum cli_exit key_find_with_login(struct login *login, const struct key_selector *selector,
                                   struct key_list *ret)
 {
-    struct km_error error = {0};
-    enum cli_exit code = key_try_find(login, selector, ret, &error);
-
-    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
+    return CLI_LOGGED(key_try_find, login, selector, ret);
 }
 
 enum cli_exit key_match_at(const struct key_source *source, struct key_selector *selector,
                            struct key_list *ret)
 {
-    struct km_error error = {0};
-    enum cli_exit code = key_match(source, selector, ret, &error);
-
-    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
+    return CLI_LOGGED(key_match, source, selector, ret);
 }
 
 const Kmw__KeyInfo *key_require_one(struct login *login, struct key_selector *selector)
@@ -101,7 +92,7 @@ const Kmw__KeyInfo *key_require_one(struct login *login, struct key_selector *se
     assert(list.n == 0);
     assert(selector->id || selector->label || selector->object);
 
-    enum cli_exit code = key_resolve(login, selector, &list, &error);
+    enum cli_exit code = cli_status_of(key_resolve(login, selector, &list, &error));
     if (code != CLI_OK)
         cli_exit(cli_fail(code, &error));
     return list.keys[0];
@@ -110,7 +101,8 @@ const Kmw__KeyInfo *key_require_one(struct login *login, struct key_selector *se
 enum cli_exit key_fetch_versions(struct login *login, ProtobufCBinaryData id, Kmw__Reply **ret)
 {
     struct km_error error = {0};
-    enum cli_exit code = key_request_show(login, key_reference(id, 0 /* version */), ret, &error);
+    enum cli_exit code =
+        cli_status_of(key_request_show(login, key_reference(id, 0 /* version */), ret, &error));
 
     return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }

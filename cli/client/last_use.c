@@ -70,9 +70,9 @@ static bool ask_server(struct survey *survey, struct key_source source, const Km
     source.client = client;
     survey->n_answered = 0;
     if (code == CLI_OK && n_secrets < survey->n)
-        code = key_try_find_at(&source, &keys, &list, &error);
+        code = cli_status_of(key_try_find_at(&source, &keys, &list, &error));
     if (code == CLI_OK && n_secrets > 0)
-        code = key_try_find_at(&source, &secrets, &list, &error);
+        code = cli_status_of(key_try_find_at(&source, &secrets, &list, &error));
 
     return code == CLI_OK && survey->n_answered >= survey->n;
 }

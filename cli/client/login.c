@@ -47,13 +47,11 @@ static void warn_of_unreadable_pin(const struct km_error *error)
 }
 
 static struct login_hooks hooks = {
-    .send = cluster_try_call,
-    .register_session = cluster_try_register,
     .read_pin = read_pin,
     .on_unreadable_pin = warn_of_unreadable_pin,
 };
 
-void login_set_renewal(enum cli_exit (*renew)(void))
+void login_set_renewal(enum km_err (*renew)(void))
 {
     hooks.renew = renew;
 }
@@ -92,8 +90,6 @@ struct login *login_connect(void)
 enum cli_exit login_change(struct login *login, ProtobufCMessage *body, Kmw__Reply **ret)
 {
     Kmw__Request request = km_request_of(body);
-    struct km_error error = {0};
-    enum cli_exit code = login_try_call(login, &request, true /* is_change */, ret, &error);
 
-    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
+    return CLI_LOGGED(login_try_call, login, &request, true /* is_change */, ret);
 }

@@ -22,4 +22,4 @@ struct login *login_connect(void);
 enum cli_exit login_change(struct login *login, ProtobufCMessage *body, Kmw__Reply **ret);
 
 /* Sets login_hooks.renew for the logins that are opened later. */
-void login_set_renewal(enum cli_exit (*renew)(void));
+void login_set_renewal(enum km_err (*renew)(void));

@@ -21,7 +21,7 @@ void saved_tokens_update(const char *config)
 
     if (cluster_open(config, TIMEOUT_S, &client) != CLI_OK)
         return;
-    if (cluster_try_call(client, &request, &reply, &error) != CLI_OK ||
+    if (cluster_try_call(client, &request, &reply, &error) != KM_OK ||
         km_token_file_write(config, reply->token_list, &error) != KM_OK)
         km_log(KM_LOG_DEBUG, "cannot save the list of tokens: %s", error.reason);
 }

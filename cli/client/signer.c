@@ -24,10 +24,7 @@ struct login *signer_connect(void)
 
 enum cli_exit signer_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret)
 {
-    struct km_error error = {0};
-    enum cli_exit code = signer_try_open(login, version, ret, &error);
-
-    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
+    return CLI_LOGGED(signer_try_open, login, version, ret);
 }
 
 enum cli_exit signer_choose(struct signer *signer, struct signer_choice choice)
@@ -52,10 +49,7 @@ enum cli_exit signer_choose(struct signer *signer, struct signer_choice choice)
 enum cli_exit signer_sign(const struct signer *signer, ProtobufCBinaryData input,
                           ProtobufCBinaryData *ret)
 {
-    struct km_error error = {0};
-    enum cli_exit code = signer_try_sign(signer, input, ret, &error);
-
-    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
+    return CLI_LOGGED(signer_try_sign, signer, input, ret);
 }
 
 /* --- X.509 --- */

@@ -125,7 +125,7 @@ static enum cli_exit fetch_piece(struct job *job, Kmw__Backup *body, Kmw__Reply 
     if (body->offset == 0)
         request.timeout_ms = UINT32_MAX; /* as long as the client allows */
 
-    KM_TRY(cluster_call(cluster_connect(), &request, ret));
+    KM_TRY(CLI_LOGGED(cluster_try_call, cluster_connect(), &request, ret));
 
     uint64_t total = job->first->backup->len;
     size_t len = (*ret)->backup->data.len;

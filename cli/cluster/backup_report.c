@@ -103,7 +103,7 @@ enum cli_exit backup_report(const char *path, const Kmw__BackupHeader *header,
     done.key_sets = key_sets;
     done.n_key_sets = km_backup_needed_sets(header, key_sets);
 
-    enum cli_exit code = cluster_call(cluster_connect(), &request, &reply);
+    enum cli_exit code = CLI_LOGGED(cluster_try_call, cluster_connect(), &request, &reply);
     if (code != CLI_OK) {
         km_backup_list_needs(header, &(struct km_proofs){0}, stdout);
         return KM_LOG_FAILURE(

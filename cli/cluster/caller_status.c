@@ -98,7 +98,7 @@ enum cli_exit cli_status(void)
 
     /* Only a server with a lease lists the members. Listing the tokens fails over to one. */
     KM_TRY(cluster_list_tokens(cluster_connect(), NULL));
-    KM_TRY(cluster_call(cluster_connect(), &request, &reply));
+    KM_TRY(CLI_LOGGED(cluster_try_call, cluster_connect(), &request, &reply));
 
     struct cli_table *table = cli_table_new("servers", columns, cli_options.is_json);
     for (size_t i = 0; i < reply->server_list->n_servers; i++)

@@ -135,7 +135,7 @@ static bool ask_servers(const char *config, const struct custodian *list, unsign
     body.quorum = quorum;
     request.dry_run = true;
 
-    enum cli_exit code = cluster_try_call(client, &request, &reply, error);
+    enum cli_exit code = cli_status_of(cluster_try_call(client, &request, &reply, error));
     if (code != CLI_OK || reply->rule[0] == '\0')
         return !cli_is_refusal(code);
 

@@ -98,7 +98,7 @@ static enum cli_exit adopt_one(struct km_client *client, struct adoption *adopti
     request.token = adoption->token->id;
     request.dry_run = cli_options.confirm.dry_run;
 
-    enum cli_exit code = cluster_try_call(client, &request, &reply, &error);
+    enum cli_exit code = cli_status_of(cluster_try_call(client, &request, &reply, &error));
     if (code == CLI_OK) {
         report(table, &adoption->body, reply->hsm_adopt);
     } else {

@@ -38,7 +38,7 @@ enum cli_exit hsm_objects_open(const char *config, unsigned min_age_s, struct hs
     do {
         KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-        KM_TRY(cluster_call(ret->client, &request, &reply));
+        KM_TRY(CLI_LOGGED(cluster_try_call, ret->client, &request, &reply));
         list.after = reply->hsm_list->next;
         take_page(reply->hsm_list, ret);
     } while (list.after != 0);

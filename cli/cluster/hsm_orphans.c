@@ -90,7 +90,8 @@ static enum cli_exit remove_orphans(const struct hsm_objects *objects, unsigned 
             continue;
 
         body.object = objects->list[i];
-        enum cli_exit code = cluster_try_call(objects->client, &request, NULL, &error);
+        enum cli_exit code =
+            cli_status_of(cluster_try_call(objects->client, &request, NULL, &error));
         if (code == CLI_OK) {
             n_removed++;
         } else {

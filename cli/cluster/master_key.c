@@ -119,7 +119,7 @@ static enum cli_exit switch_key(ProtobufCBinaryData target)
     /* The command's usual client would give up earlier than the request allows. */
     request.timeout_ms = STEP_MS;
     cli_exit_on_failure(cluster_open(cli_options.config, STEP_MS / 1000, &client));
-    return cluster_call(client, &request, NULL);
+    return CLI_LOGGED(cluster_try_call, client, &request, NULL);
 }
 
 /* Stops at the first member that fails. */
@@ -398,7 +398,8 @@ static enum cli_exit wait_for_resealing(unsigned stall_s)
         Kmw__Request request = km_request_of(&body.base);
         KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-        enum cli_exit code = cluster_try_call(cluster_connect(), &request, &reply, NULL);
+        enum cli_exit code =
+            cli_status_of(cluster_try_call(cluster_connect(), &request, &reply, NULL));
         const Kmw__MasterKeyStatusReply *keys = code == CLI_OK ? keys_of(reply) : NULL;
         if (keys && !keys->is_resealing)
             return CLI_OK;
@@ -514,7 +515,7 @@ static enum cli_exit retire(const struct survey *survey)
 
         cluster_confirm_or_exit("Retire the old master keys now?");
 
-        KM_TRY(cluster_call(cluster_connect(), &request, NULL));
+        KM_TRY(CLI_LOGGED(cluster_try_call, cluster_connect(), &request, NULL));
     }
 
     puts("The cluster accepts no old master key.");

@@ -64,7 +64,7 @@ static void print_hsms(const Kmw__Server *server)
     size_t n_working = 0;
 
     body.leaving = server->id;
-    if (cluster_try_call(cluster_connect(), &request, &reply, NULL) != CLI_OK)
+    if (cluster_try_call(cluster_connect(), &request, &reply, NULL) != KM_OK)
         return;
 
     const Kmw__HsmSurveyReply *survey = reply->hsm_survey;
@@ -119,7 +119,7 @@ static void print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Serv
 }
 
 /* Servers may fail during --wait, so refuse if there is a warning that nobody has confirmed. */
-static enum cli_exit recheck_removal(struct km_error *error)
+static enum km_err recheck_removal(struct km_error *error)
 {
     const struct removal confirmed = shown;
     const Kmw__ClusterStatusReply *status = cluster_require_status();
@@ -132,11 +132,11 @@ static enum cli_exit recheck_removal(struct km_error *error)
                            (shown.loses_hsms && !confirmed.loses_hsms) ||
                            (shown.loses_adopted_keys && !confirmed.loses_adopted_keys);
     if (!has_new_warning)
-        return CLI_OK;
+        return KM_OK;
 
     km_error_set(error, "the removal is approved, but became unsafe during the wait; repair the "
                         "other servers (see `keymoot cluster status`), then repeat this command");
-    return CLI_REFUSED;
+    return KM_ERR_REFUSED;
 }
 
 static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, const void *arg)
@@ -204,7 +204,7 @@ static enum cli_exit publish_notice(unsigned timeout_s, Kmw__Request *request, c
         km_log(KM_LOG_ERROR, "cannot sign the revocation with the operator's key: %s",
                km_err_text(err));
     else
-        code = cluster_call(client, request, NULL);
+        code = CLI_LOGGED(cluster_try_call, client, request, NULL);
 
     free(notice->data);
     km_tls_unref(tls);

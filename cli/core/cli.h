@@ -11,7 +11,7 @@
 #include "common/util/result.h"
 #include "common/util/terminal.h"
 #include "common/util/wait.h"
-#include "libclient/status.h"
+#include "common/program/status.h"
 
 #include <jansson.h>
 #include <stdbool.h>
@@ -129,6 +129,15 @@ enum cli_exit cli_fail(enum cli_exit code, const struct km_error *error);
 /* As cli_fail, after putting the formatted context and a colon before the reason. */
 enum cli_exit cli_fail_in(enum cli_exit code, const struct km_error *error, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
+
+/* Calls a `function` of libclient with the arguments and a struct km_error, and reports a failure
+ * with cli_fail. Evaluates to the exit status. */
+#define CLI_LOGGED(function, ...)                                                  \
+    ({                                                                             \
+        struct km_error logged = {0};                                              \
+        enum cli_exit logged_code = cli_status_of(function(__VA_ARGS__, &logged)); \
+        logged_code == CLI_OK ? logged_code : cli_fail(logged_code, &logged);      \
+    })
 
 /* Prints the JSON result and exits with `code`. A write error on standard output, such as a full
  * disk, makes that a failure. */

@@ -42,7 +42,7 @@ enum cli_exit cli_input_read(const char *path, size_t len_max, struct km_secret 
         KM_CLEANUP(km_secret_free) struct km_secret old = km_secret_take(ret);
 
         if (km_secret_new(ret, MIN(MAX(4 * len, ROOM_MIN), len_max + 1)) != KM_OK)
-            return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
+            return KM_LOG_FAILURE(CLI_FAILED, KM_SECRET_NO_MEMORY);
         if (len > 0)
             memcpy(ret->data, old.data, len);
 

@@ -204,7 +204,7 @@ static enum km_err read_source(size_t size, const char *name, const char *source
         return km_prompt_secret(name, ret, error);
 
     if (km_secret_new(&text, size) != KM_OK)
-        return km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY);
+        return km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY);
 
     const char *variable = km_conf_variable(source);
     if (variable)

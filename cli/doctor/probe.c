@@ -225,7 +225,7 @@ static Kmw__Reply *fetch(struct km_client *client, ProtobufCMessage *body, struc
     Kmw__Request request = km_request_of(body);
     Kmw__Reply *reply = NULL;
 
-    return cluster_try_call(client, &request, &reply, error) == CLI_OK ? reply : NULL;
+    return cluster_try_call(client, &request, &reply, error) == KM_OK ? reply : NULL;
 }
 
 static uint64_t count_hsm_keys(struct km_client *client)
@@ -340,7 +340,7 @@ static bool search_token(struct doctor_view *view, struct km_client *client,
 
     while (km_now_ms() < deadline_ms) {
         KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-        enum cli_exit code = cluster_try_call(client, &request, &reply, NULL);
+        enum cli_exit code = cli_status_of(cluster_try_call(client, &request, &reply, NULL));
 
         if (code != CLI_OK || reply->result_case != KMW__REPLY__RESULT_OBJECTS)
             return cli_is_refusal(code);

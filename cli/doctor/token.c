@@ -44,7 +44,7 @@ static void check_login(struct doctor *doctor, const struct doctor_view *view,
 
     enum cli_exit code = login_open(token->label, pin_file, &login);
     if (code == CLI_OK)
-        code = login_try_call(login, &request, false /* is_change */, NULL, &error);
+        code = cli_status_of(login_try_call(login, &request, false /* is_change */, NULL, &error));
     login_close(login);
 
     if (code == CLI_OK) {

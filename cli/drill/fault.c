@@ -79,7 +79,7 @@ static void *run_watcher(void *arg)
         Kmw__Request request = km_request_of(&body.base);
         KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-        if (cluster_try_call(watcher->client, &request, &reply, NULL) == CLI_OK)
+        if (cluster_try_call(watcher->client, &request, &reply, NULL) == KM_OK)
             note_status(watcher, reply->cluster_status);
 
         usleep(WATCH_US);

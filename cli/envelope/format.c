@@ -53,7 +53,7 @@ typedef enum km_err (*chunk_fn)(struct envelope_state *state, const struct envel
 enum km_err envelope_new_secret(struct km_secret *ret, size_t len, struct km_error *error)
 {
     if (km_secret_new(ret, len) != KM_OK)
-        return km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY);
+        return km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY);
     return KM_OK;
 }
 

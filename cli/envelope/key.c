@@ -62,7 +62,7 @@ bool envelope_is_compromised(struct login *login, const struct envelope_key *key
     struct km_error error = {0};
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-    if (key_request_show(login, reference_to(key), &reply, &error) != CLI_OK)
+    if (key_request_show(login, reference_to(key), &reply, &error) != KM_OK)
         return false;
 
     const Kmw__KeyInfo *version = key_find_version(reply->key_show, key->version);
@@ -75,7 +75,7 @@ enum cli_exit envelope_find_current(struct login *login, const struct envelope_k
     struct envelope_key found = *key;
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = key_request_show(login, reference_to(key), &reply, error);
+    enum cli_exit code = cli_status_of(key_request_show(login, reference_to(key), &reply, error));
     if (code != CLI_OK) {
         explain_missing_key(login, key, error);
         return code;
@@ -103,8 +103,9 @@ enum cli_exit envelope_find_key(struct login *login, const char *label, struct e
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__Object *object = NULL;
 
-    enum cli_exit code = key_resolve_object(login, (struct key_selector){.label = label},
-                                            &(uint64_t){CKO_SECRET_KEY}, 1, &reply, &object, error);
+    enum cli_exit code =
+        cli_status_of(key_resolve_object(login, (struct key_selector){.label = label},
+                                         &(uint64_t){CKO_SECRET_KEY}, 1, &reply, &object, error));
     if (error->rv == CKR_OBJECT_HANDLE_INVALID)
         km_error_set(error,
                      "token '%s' has no AES key '%s', or the policy hides it, or it lacks "
@@ -195,7 +196,8 @@ enum cli_exit envelope_wrap(struct login *login, const struct envelope_key *key,
     envelope_set_key(header, key);
     wrapping.aad = new_associated_data(header, aad);
 
-    enum cli_exit code = key_request_wrap(login, &wrapping, data_key, &header->wrapped_key, error);
+    enum cli_exit code =
+        cli_status_of(key_request_wrap(login, &wrapping, data_key, &header->wrapped_key, error));
     free(wrapping.aad.data);
     if (code == CLI_OK)
         return CLI_OK;
@@ -241,7 +243,8 @@ enum cli_exit envelope_unwrap(struct login *login, const struct envelope_key *ke
         return CLI_FAILED;
 
     wrapping.aad = new_associated_data(header, aad);
-    enum cli_exit code = key_request_unwrap(login, &wrapping, &header->wrapped_key, ret, error);
+    enum cli_exit code =
+        cli_status_of(key_request_unwrap(login, &wrapping, &header->wrapped_key, ret, error));
     free(wrapping.aad.data);
     if (code == CLI_OK)
         return CLI_OK;

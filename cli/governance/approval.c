@@ -34,7 +34,7 @@ static Kmw__ApprovalInfo *call(Kmw__Request__OpCase op, uint64_t id)
         request.approval_approve = &vote; /* approval_reject has the same type and place */
 
     kmw__reply__free_unpacked(KM_TAKE(reply), NULL);
-    cli_exit_on_failure(cluster_call(cluster_connect(), &request, &reply));
+    cli_exit_on_failure(CLI_LOGGED(cluster_try_call, cluster_connect(), &request, &reply));
     if (reply->approvals->n_approvals != 1)
         cli_exit(KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY));
     return reply->approvals->approvals[0];

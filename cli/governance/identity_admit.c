@@ -21,7 +21,7 @@ static enum cli_exit check_token(const char *label)
     struct km_error error = {0};
 
     enum cli_exit code =
-        call_find_token(cluster_try_call, cluster_connect(), label, &reply, &token, &error);
+        cli_status_of(call_find_token(cluster_connect(), label, &reply, &token, &error));
     return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 

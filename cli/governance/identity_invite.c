@@ -80,7 +80,7 @@ static enum cli_exit provide_token(const struct invite_options *opt,
             "only an officer can invite; use --context with one from `keymoot context list`");
 
     enum cli_exit code =
-        call_find_token(cluster_try_call, draft->client, opt->token, &reply, &token, &error);
+        cli_status_of(call_find_token(draft->client, opt->token, &reply, &token, &error));
     if (code == CLI_NOT_FOUND && opt->creates_token)
         return create_token(opt);
     if (code != CLI_OK)

@@ -107,12 +107,12 @@ void policy_warn_of_hidden_token(struct km_client *client, const char *who, cons
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     KM_CLEANUP(policy_freep) struct km_policy *policy = NULL;
 
-    if (cluster_try_call(client, &request, &tokens, NULL) != CLI_OK)
+    if (cluster_try_call(client, &request, &tokens, NULL) != KM_OK)
         return;
 
     const char *owner = policy_find_owner(tokens->token_list, label);
     request = km_request_of(&get.base);
-    if (owner[0] == '\0' || cluster_try_call(client, &request, &reply, NULL) != CLI_OK)
+    if (owner[0] == '\0' || cluster_try_call(client, &request, &reply, NULL) != KM_OK)
         return;
 
     const ProtobufCBinaryData text = reply->policy->text;

@@ -94,7 +94,7 @@ enum cli_exit policy_check_tokens(const char *name, const struct km_policy *poli
     struct km_error error = {0};
 
     /* The servers check it in any case. */
-    if (cluster_try_call(cluster_connect(), &request, &reply, NULL) != CLI_OK)
+    if (cluster_try_call(cluster_connect(), &request, &reply, NULL) != KM_OK)
         return CLI_OK;
 
     size_t n = reply->token_list->n_tokens;

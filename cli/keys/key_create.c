@@ -32,7 +32,8 @@ static enum cli_exit check_by_search(struct login *login, struct key_template *t
     body.template_ = &template->message;
     body.by_key = true;
 
-    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, &error);
+    enum cli_exit code =
+        cli_status_of(login_try_call(login, &request, false /* is_change */, &reply, &error));
     if (code != CLI_OK)
         return cli_fail(code, &error);
 
@@ -63,8 +64,8 @@ enum cli_exit key_check_existing(struct login *login, const struct new_key *key,
     if (!login_is_client(login))
         return check_by_search(login, &template, stored);
 
-    enum cli_exit code =
-        key_request_get(login, key_reference(stored->id, 0 /* version */), &reply, &error);
+    enum cli_exit code = cli_status_of(
+        key_request_get(login, key_reference(stored->id, 0 /* version */), &reply, &error));
     if (code != CLI_OK)
         return cli_fail(code, &error);
 
@@ -190,7 +191,7 @@ static enum cli_exit generate(struct new_key *key, const struct key_algorithm *a
                               algorithm->name);
 
     struct login *login = login_connect();
-    enum cli_exit code = new_key_generate(login, key, algorithm, &error);
+    enum cli_exit code = cli_status_of(new_key_generate(login, key, algorithm, &error));
 
     if (code == CLI_CONFLICT)
         return accept_existing(login, key, algorithm->name, &error);

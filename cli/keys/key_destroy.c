@@ -101,7 +101,8 @@ static uint64_t send_request(struct login *login, const struct options *opt,
     struct km_error error = {0};
     Kmw__Key key = key_reference(target->listed->id, opt->version);
     uint64_t erase_ms = 0;
-    enum cli_exit code = key_request_destroy(login, key, opt->cancels, &erase_ms, &error);
+    enum cli_exit code =
+        cli_status_of(key_request_destroy(login, key, opt->cancels, &erase_ms, &error));
 
     if (code != CLI_OK)
         cli_exit(cli_fail(code, &error));
@@ -367,7 +368,8 @@ static enum cli_exit check_in_token(struct login *login, const struct options *o
     KM_CLEANUP(key_list_free) struct key_list list = {0};
     struct key_selector selector = opt->selector;
     struct km_error error = {0};
-    enum cli_exit code = key_match(&(struct key_source){.login = login}, &selector, &list, &error);
+    enum cli_exit code =
+        cli_status_of(key_match(&(struct key_source){.login = login}, &selector, &list, &error));
 
     if (code != CLI_OK)
         return cli_fail(code, &error);

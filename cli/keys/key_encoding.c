@@ -86,7 +86,7 @@ static enum cli_exit decode_digits(const char *encoding, struct km_secret *conte
     size_t len = 0;
 
     if (km_secret_new(&key, content->len + 1) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
+        return KM_LOG_FAILURE(CLI_FAILED, KM_SECRET_NO_MEMORY);
 
     bool is_decoded = strcmp(encoding, "hex") == 0
                           ? sodium_hex2bin(key.data, key.len, (const char *)content->data,

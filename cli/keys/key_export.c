@@ -65,7 +65,7 @@ static enum cli_exit log_in_as_so(const Kmw__TokenInfo *token, const char *pin_f
     body.user_type = CKU_SO;
     body.pin = km_bytes(pin.data, pin.len);
     request.token = token->id;
-    return cluster_call(cluster_connect(), &request, ret);
+    return CLI_LOGGED(cluster_try_call, cluster_connect(), &request, ret);
 }
 
 static void recipient_template(const struct new_key *key, const Kml__Metadata *recipient,
@@ -112,7 +112,7 @@ static enum cli_exit check_existing(const Kmw__TokenInfo *token, const struct ke
 
     body.template_ = &template.message;
     request.token = token->id;
-    KM_TRY(cluster_call(cluster_connect(), &request, &reply));
+    KM_TRY(CLI_LOGGED(cluster_try_call, cluster_connect(), &request, &reply));
 
     if (existing->n > 1 || reply->key_list->n_keys != 1 || stored->erase_ms != 0 ||
         stored->state != KMW__KEY_STATE__KEY_ACTIVE)
@@ -199,7 +199,8 @@ static enum cli_exit request_wrap(struct login *login, const Kmw__KeyInfo *versi
     body.mechanism = &wrapping->mechanism;
     request.export_id = km_random_id(); /* retries share an approval */
 
-    enum cli_exit code = login_try_call(login, &request, false /* is_change */, ret, &error);
+    enum cli_exit code =
+        cli_status_of(login_try_call(login, &request, false /* is_change */, ret, &error));
     if (error.rv == CKR_KEY_UNEXTRACTABLE)
         km_error_set(&error, "the key is unextractable, which cannot be changed; use a key from "
                              "`keymoot key create --extractable`");

@@ -223,7 +223,8 @@ static enum cli_exit create_key(struct import *import, struct km_error *error)
     build_template(import, &template);
     body.template_ = &template.message;
     body.needs_unused_label = true;
-    return login_try_call(import->login, &request, true /* is_change */, &import->created, error);
+    return cli_status_of(
+        login_try_call(import->login, &request, true /* is_change */, &import->created, error));
 }
 
 /* The same request creates the public key. */
@@ -254,7 +255,8 @@ static enum cli_exit create_version(struct import *import, struct km_error *erro
     if (import->mode)
         body.mode = strcmp(import->mode, "staged") == 0 ? KMW__ROTATION_MODE__ROTATION_STAGED
                                                         : KMW__ROTATION_MODE__ROTATION_VERSIONED;
-    return login_try_call(import->login, &request, true /* is_change */, &import->created, error);
+    return cli_status_of(
+        login_try_call(import->login, &request, true /* is_change */, &import->created, error));
 }
 
 /* Returns the secret or private key that this command has created, or NULL. */
@@ -305,8 +307,8 @@ static enum cli_exit unwrap_key(struct import *import, bool is_kept, struct km_e
     body.needs_unused_label = true;
     request.needs_hsm = wrapping->object->needs_hsm;
 
-    enum cli_exit code =
-        login_try_call(import->login, &request, is_kept /* is_change */, &import->created, error);
+    enum cli_exit code = cli_status_of(
+        login_try_call(import->login, &request, is_kept /* is_change */, &import->created, error));
     if (error->rv == CKR_WRAPPED_KEY_INVALID || error->rv == CKR_WRAPPED_KEY_LEN_RANGE)
         km_error_set(error, "%s; check --wrapping-key, --wrapping and --algorithm", error->reason);
     if (code != CLI_OK) {

@@ -233,7 +233,7 @@ static enum cli_exit fetch_page(struct login *login, struct key_template *templa
     body.template_ = &template->message;
     if (previous && previous->objects->n_objects > 0)
         body.after = previous->objects->objects[previous->objects->n_objects - 1]->id;
-    return login_try_call(login, &request, false /* is_change */, page, error);
+    return cli_status_of(login_try_call(login, &request, false /* is_change */, page, error));
 }
 
 /* True if both have the attribute `type`, with different values. */
@@ -279,8 +279,8 @@ static enum cli_exit compare(const struct migration *migration, const struct sof
         body.key = &key;
         body.with_secrets = true;
 
-        enum cli_exit code =
-            login_try_call(migration->login, &request, false /* is_change */, &reply, error);
+        enum cli_exit code = cli_status_of(
+            login_try_call(migration->login, &request, false /* is_change */, &reply, error));
         if (code != CLI_OK) {
             km_error_set(error, "cannot read the copy to compare it: %s", error->reason);
             return code;
@@ -417,8 +417,8 @@ static enum cli_exit create(const struct migration *migration, const struct soft
     body.template_ = &template.message;
     request.dry_run = is_dry_run;
 
-    KM_TRY(
-        login_try_call(migration->login, &request, !request.dry_run /* is_change */, ret, error));
+    KM_TRY(cli_status_of(
+        login_try_call(migration->login, &request, !request.dry_run /* is_change */, ret, error)));
     if ((*ret)->result_case != KMW__REPLY__RESULT_OBJECTS)
         return CLI_OK;
 
@@ -452,7 +452,8 @@ static enum cli_exit refuse_adopted(struct login *login, const Kmw__Object *stor
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-    KM_TRY(key_request_show(login, key_reference(stored->id, 0 /* version */), &reply, error));
+    KM_TRY(cli_status_of(
+        key_request_show(login, key_reference(stored->id, 0 /* version */), &reply, error)));
 
     const Kmw__KeyInfo *version = key_find_version(reply->key_show, stored->key_version);
     if (version && strcmp(version->backend, "adopted") != 0)

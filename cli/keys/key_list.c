@@ -246,10 +246,8 @@ static enum cli_exit list_with_login(struct listing *listing, const char *token)
 static enum cli_exit list_token(struct listing *listing, struct km_client *client,
                                 const Kmw__TokenInfo *token)
 {
-    const struct key_source source = {.call = cluster_try_call,
-                                      .client = client,
-                                      .token = token->id,
-                                      .token_label = token->label};
+    const struct key_source source = {
+        .client = client, .token = token->id, .token_label = token->label};
 
     if (token->objects == 0)
         return CLI_OK;

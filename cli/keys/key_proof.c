@@ -53,7 +53,7 @@ static enum cli_exit prove_by_signing(const struct signer *signer, ProtobufCBina
     ProtobufCBinaryData result = {0};
 
     /* The signer itself verifies a signature. */
-    enum cli_exit code = signer_try_sign(signer, input, &result, error);
+    enum cli_exit code = cli_status_of(signer_try_sign(signer, input, &result, error));
     if (code == CLI_OK && !signer->public_key && !is_mac_of(signer->mech, value, result))
         code = fail_proof(error);
     if (code == CLI_OK)
@@ -92,7 +92,8 @@ static enum cli_exit prove_by_encrypting(struct login *login, const Kmw__Object 
                                .needs_hsm = key->needs_hsm};
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-    KM_TRY(key_request_gcm(login, &aes, NULL /* iv */, km_text_bytes(TEXT), &reply, error));
+    KM_TRY(cli_status_of(
+        key_request_gcm(login, &aes, NULL /* iv */, km_text_bytes(TEXT), &reply, error)));
     if (!is_encryption_of(value, reply->use->data))
         return fail_proof(error);
 
@@ -115,7 +116,7 @@ enum cli_exit key_prove(struct login *login, const Kmw__Object *key, ProtobufCBi
         return CLI_OK;
 
     if (km_attr_bool(key->attrs, key->n_attrs, CKA_SIGN, false)) {
-        KM_TRY(signer_try_open(login, &info, &signer, error));
+        KM_TRY(cli_status_of(signer_try_open(login, &info, &signer, error)));
 
         signer.mech = signer_find_mechanism(&signer, (struct signer_choice){0});
         if (signer.mech)

@@ -167,10 +167,8 @@ static const Kmw__KeyInfo *find_named(const struct key_list *list, const Kmw__Ke
 
 static struct key_source source_of(const Kmw__TokenInfo *token)
 {
-    return (struct key_source){.call = cluster_try_call,
-                               .client = cluster_connect(),
-                               .token = token->id,
-                               .token_label = token->label};
+    return (struct key_source){
+        .client = cluster_connect(), .token = token->id, .token_label = token->label};
 }
 
 /* Adds the copies of the destroyed versions of `key` to the first `n` objects of the list. Returns
@@ -185,7 +183,7 @@ static size_t gather_copies_of_destroyed(const Kmw__TokenInfo *token, const Kmw_
 
     body.key = &reference;
     request.token = token->id;
-    cli_exit_on_failure(cluster_call(cluster_connect(), &request, &reply));
+    cli_exit_on_failure(CLI_LOGGED(cluster_try_call, cluster_connect(), &request, &reply));
 
     for (size_t i = 0; i < reply->key_show->n_versions; i++)
         for (size_t j = n; j < list->n; j++)

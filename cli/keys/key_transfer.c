@@ -85,9 +85,9 @@ enum cli_exit key_wrapping_find(struct login *login, CK_OBJECT_CLASS class,
     struct km_error error = {0};
     const uint64_t classes[] = {class, CKO_SECRET_KEY};
 
-    enum cli_exit code = key_resolve_object(login, (struct key_selector){.label = wrapping->label},
-                                            classes, class == CKO_PRIVATE_KEY ? 2 : 1,
-                                            &wrapping->found, &wrapping->object, &error);
+    enum cli_exit code = cli_status_of(key_resolve_object(
+        login, (struct key_selector){.label = wrapping->label}, classes,
+        class == CKO_PRIVATE_KEY ? 2 : 1, &wrapping->found, &wrapping->object, &error));
     if (code != CLI_OK)
         return cli_fail(code, &error);
 

@@ -23,20 +23,11 @@
 
 /* --- failures and fields --- */
 
-static enum cli_exit exit_status_of(enum km_err err, const struct km_error *error)
-{
-    if (err == KM_ERR_NOMEM || err == KM_ERR_PROTO)
-        return CLI_FAILED;
-    if (error->request.exit_status != CLI_OK)
-        return (enum cli_exit)error->request.exit_status;
-    return err == KM_ERR_NOT_FOUND ? CLI_NOT_FOUND : CLI_REFUSED;
-}
-
 enum cli_exit secret_log_failure(const char *name, enum km_err err, const struct km_error *error)
 {
     if (name)
-        return cli_fail_in(exit_status_of(err, error), error, "secret '%s'", name);
-    return cli_fail(exit_status_of(err, error), error);
+        return cli_fail_in(cli_status_of(err), error, "secret '%s'", name);
+    return cli_fail(cli_status_of(err), error);
 }
 
 static bool copy_json(const json_t *json, struct km_secret *ret)
@@ -46,7 +37,7 @@ static bool copy_json(const json_t *json, struct km_secret *ret)
     size_t len = text ? json_string_length(json) : json_dumpb(json, NULL, 0, flags);
 
     if (km_secret_new(ret, len + 1) != KM_OK)
-        return KM_LOG_FAILURE(false, CLI_NO_LOCKED_MEMORY);
+        return KM_LOG_FAILURE(false, KM_SECRET_NO_MEMORY);
 
     if (text)
         memcpy(ret->data, text, len);
@@ -101,7 +92,7 @@ static enum cli_exit write_json(const char *data, size_t len)
     KM_CLEANUP(km_secret_free) struct km_secret base64 = KM_SECRET_EMPTY;
 
     if (km_secret_new(&base64, EVP_ENCODE_LENGTH(len)) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
+        return KM_LOG_FAILURE(CLI_FAILED, KM_SECRET_NO_MEMORY);
 
     int n = EVP_EncodeBlock(base64.data, (const uint8_t *)data, (int)len);
     bool is_written = km_result_write_secret("value_base64", base64.data, (size_t)n);

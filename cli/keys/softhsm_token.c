@@ -57,7 +57,7 @@ static enum km_err read_file(const char *directory, const char *name, struct km_
         return km_fail(error, KM_ERR_CORRUPT,
                        "it is not a file of 1 byte to 1 MiB; use another copy of the token");
     if (km_secret_new(ret, (size_t)status.st_size) != KM_OK)
-        return km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY);
+        return km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY);
 
     ssize_t len = km_file_read_all(fd, ret->data, ret->len);
     if (len < 0)

@@ -107,7 +107,7 @@ enum cli_exit cli_token_create(void)
 
     /* After a refusal, the request to create the token gets the better explanation. */
     enum cli_exit code =
-        call_find_token(cluster_try_call, cluster_connect(), opt.label, &reply, &token, &error);
+        cli_status_of(call_find_token(cluster_connect(), opt.label, &reply, &token, &error));
     if (code == CLI_OK && cluster_has_role(cluster_connect(), KM_ROLE_OFFICER))
         return accept_existing(&opt, token);
     if (code != CLI_OK && !cli_is_refusal(code))
@@ -276,8 +276,7 @@ static void print_contents(const char *label, const Kmw__TokenInfo *token)
 
     cli_exit_on_failure(key_find_in(cluster_connect(), token->id, &secrets, &list));
 
-    const struct key_source source = {
-        .call = cluster_try_call, .client = cluster_connect(), .token = token->id};
+    const struct key_source source = {.client = cluster_connect(), .token = token->id};
     const struct last_use use = last_use_fetch(&source, list.keys, list.n);
 
     if (list.n > 0)

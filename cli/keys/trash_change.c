@@ -46,8 +46,8 @@ static enum cli_exit find_token(Kmw__Reply **ret_reply, ProtobufCBinaryData *ret
 {
     struct km_error error = {0};
     Kmw__TokenInfo *token = NULL;
-    enum cli_exit code = call_find_token(cluster_try_call, cluster_connect(), cli_options.token,
-                                         ret_reply, &token, &error);
+    enum cli_exit code = cli_status_of(
+        call_find_token(cluster_connect(), cli_options.token, ret_reply, &token, &error));
 
     *ret = code == CLI_OK ? token->id : (ProtobufCBinaryData){0};
     return code == CLI_OK || code == CLI_NOT_FOUND ? CLI_OK : cli_fail(code, &error);
@@ -58,14 +58,14 @@ static enum cli_exit find_waiting(const struct key_selector *selector, unsigned 
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     KM_CLEANUP(key_list_free) struct key_list list = {0};
-    struct key_source source = {
-        .call = cluster_try_call, .client = cluster_connect(), .token_label = cli_options.token};
+    struct key_source source = {.client = cluster_connect(), .token_label = cli_options.token};
     struct key_selector names = *selector;
     struct km_error error = {0};
 
     KM_TRY(find_token(&reply, &source.token));
 
-    enum cli_exit code = source.token.len > 0 ? key_match(&source, &names, &list, &error) : CLI_OK;
+    enum cli_exit code =
+        source.token.len > 0 ? cli_status_of(key_match(&source, &names, &list, &error)) : CLI_OK;
     if (code != CLI_OK)
         return cli_fail(code, &error);
 
@@ -176,7 +176,7 @@ static enum cli_exit try_request(const struct cancellation *job, size_t at, size
 
     request.token = job->token;
     request.dry_run = true;
-    KM_TRY(cluster_try_call(cluster_connect(), &request, &reply, error));
+    KM_TRY(cli_status_of(cluster_try_call(cluster_connect(), &request, &reply, error)));
 
     if (reply->result_case == KMW__REPLY__RESULT_KEY_RESTORE && reply->key_restore->n_keys == n)
         for (size_t i = 0; i < n; i++)

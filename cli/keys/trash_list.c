@@ -82,7 +82,8 @@ enum cli_exit trash_fetch(struct trash_list *ret)
         Kmw__Request request = km_request_of(&body.base);
         KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
         struct km_error error = {0};
-        enum cli_exit code = cluster_try_call(cluster_connect(), &request, &reply, &error);
+        enum cli_exit code =
+            cli_status_of(cluster_try_call(cluster_connect(), &request, &reply, &error));
 
         /* A cluster has no trash until all its servers know this request. */
         if (code != CLI_OK && error.rv == CKR_FUNCTION_NOT_SUPPORTED && ret->n_replies == 0)

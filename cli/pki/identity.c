@@ -72,8 +72,8 @@ enum cli_exit identity_take_certificate(const Kmw__Reply *reply, const char *who
     return CLI_OK;
 }
 
-enum cli_exit identity_exchange(struct km_client_conf *conf, ProtobufCBinaryData jwt, EVP_PKEY *key,
-                                X509 **ret, struct km_error *error)
+enum km_err identity_exchange(struct km_client_conf *conf, ProtobufCBinaryData jwt, EVP_PKEY *key,
+                              X509 **ret, struct km_error *error)
 {
     Kmw__IdentityExchange body = KMW__IDENTITY_EXCHANGE__INIT;
     Kmw__Request request = km_request_of(&body.base);
@@ -86,20 +86,18 @@ enum cli_exit identity_exchange(struct km_client_conf *conf, ProtobufCBinaryData
     free(conf->certificate);
     conf->certificate = NULL;
     if (km_client_new(conf, NULL /* previous */, &client, error) != KM_OK)
-        return CLI_CONF;
+        return KM_ERR_CONF;
 
     body.public_key = public_key;
     body.jwt = jwt;
     KM_TRY(cluster_try_call(client, &request, &reply, error));
 
     KM_CLEANUP(km_x509_freep) X509 *cert = decode_certificate(reply, key, &identity);
-    if (!cert || !identity.is_workload) {
-        km_error_set(error, CLUSTER_MALFORMED_REPLY);
-        return CLI_FAILED;
-    }
+    if (!cert || !identity.is_workload)
+        return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 
     *ret = KM_TAKE(cert);
-    return CLI_OK;
+    return KM_OK;
 }
 
 BIO *identity_certificate_pem(X509 *cert)

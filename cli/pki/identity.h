@@ -25,9 +25,9 @@ enum cli_exit identity_take_certificate(const Kmw__Reply *reply, const char *who
 
 /* Exchanges `jwt` for a workload's certificate of `key`, which the caller frees with X509_free.
  * May take the content of `conf`, whose certificate and key it does not read. Logs nothing.
- * Errors: CLI_CONF, and those of cluster_try_call. */
-enum cli_exit identity_exchange(struct km_client_conf *conf, ProtobufCBinaryData jwt, EVP_PKEY *key,
-                                X509 **ret, struct km_error *error);
+ * Errors: KM_ERR_CONF, and those of cluster_try_call. */
+enum km_err identity_exchange(struct km_client_conf *conf, ProtobufCBinaryData jwt, EVP_PKEY *key,
+                              X509 **ret, struct km_error *error);
 
 /* Does what `keymoot renew` does, but leaves a certificate from the offline CA alone, and a
  * workload's to workload_maintain. */

@@ -177,7 +177,8 @@ static enum km_err fetch_members(const struct job *job, const struct km_identity
 
     KM_TRY(write_conf(pending, id, (Kmw__Server *[]){&server}, 1, error));
     if (cluster_open(pending, 0 /* timeout_s */, &client) != CLI_OK ||
-        cluster_call(client, &request, ret) != CLI_OK || (*ret)->server_list->n_servers == 0)
+        CLI_LOGGED(cluster_try_call, client, &request, ret) != CLI_OK ||
+        (*ret)->server_list->n_servers == 0)
         return km_fail(error, KM_ERR_NET,
                        "server %s did not list the members; repeat this with a --server that works",
                        name);

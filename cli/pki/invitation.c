@@ -142,7 +142,7 @@ static enum cli_exit fetch_servers(struct invitation_draft *draft)
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
 
-    KM_TRY(cluster_call(draft->client, &request, &draft->servers));
+    KM_TRY(CLI_LOGGED(cluster_try_call, draft->client, &request, &draft->servers));
 
     const Kmw__ServerListReply *list = draft->servers->server_list;
     if (list->n_servers == 0)
@@ -428,7 +428,7 @@ enum cli_exit invitation_unseal(const Kmw__InvitationFile *file, ProtobufCBinary
     enum km_err err = unseal(file, seal_key, ret_master_key, ret_tls_key);
 
     if (err == KM_ERR_NOMEM)
-        return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
+        return KM_LOG_FAILURE(CLI_FAILED, KM_SECRET_NO_MEMORY);
     if (err)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot open the invitation: it is damaged, or the "
                                           "master key was replaced since; ask for a new one");

@@ -56,7 +56,7 @@ static enum cli_exit replace_certificate(struct renewal *renewal, const struct p
 
     body.public_key = public_key;
     KM_TRY(cluster_open(renewal->config, cli_options.timeout_s, &client));
-    KM_TRY(cluster_call(client, &request, &reply));
+    KM_TRY(CLI_LOGGED(cluster_try_call, client, &request, &reply));
     KM_TRY(identity_take_certificate(reply, renewal->identity.who, key, &cert));
 
     KM_CLEANUP(km_bio_freep) BIO *pem = identity_certificate_pem(cert);

@@ -47,7 +47,7 @@ struct workload {
     bool is_jwt_spent;       /* refused and expired, and nothing can replace it */
     struct km_client *probe; /* kept, so that repeated checks need no handshake */
     int64_t next_check_ms;   /* km_boot_ms */
-    enum cli_exit last_code;
+    enum km_err last_err;
     struct km_error last_error;
 };
 
@@ -204,7 +204,7 @@ static bool list_tokens(struct workload *workload, const char *certificate)
             km_client_conf_fini(&conf);
     }
 
-    if (!workload->probe || cluster_try_call(workload->probe, &request, &reply, &error) != CLI_OK)
+    if (!workload->probe || cluster_try_call(workload->probe, &request, &reply, &error) != KM_OK)
         return false;
 
     if (km_token_file_write(certificate, reply->token_list, &error) != KM_OK)
@@ -224,8 +224,8 @@ static bool is_due(struct workload *workload, const char *certificate)
 }
 
 /* May take the content of `conf`. */
-static enum cli_exit exchange(struct workload *workload, struct km_client_conf *conf,
-                              struct km_error *error)
+static enum km_err exchange(struct workload *workload, struct km_client_conf *conf,
+                            struct km_error *error)
 {
     const bool is_variable = km_conf_variable(conf->jwt) != NULL;
     KM_CLEANUP(km_secret_free) struct km_secret jwt = KM_SECRET_EMPTY;
@@ -235,7 +235,7 @@ static enum cli_exit exchange(struct workload *workload, struct km_client_conf *
 
     if (is_variable && workload->is_jwt_spent) {
         km_error_set(error, "%s has expired; restart with a new JWT, or use a file", conf->jwt);
-        return CLI_REFUSED;
+        return KM_ERR_REFUSED;
     }
 
     snprintf(path, sizeof(path), "%s", conf->certificate);
@@ -246,44 +246,44 @@ static enum cli_exit exchange(struct workload *workload, struct km_client_conf *
     if (workload_check_owner(workload->config, error) || workload_check_owner(conf->ca, error)) {
         km_error_set(error, "%s; use files and a directory that only this user or root can change",
                      error->reason);
-        return CLI_CONF;
+        return KM_ERR_CONF;
     }
 
     if (read_jwt(conf->jwt, &jwt, error) || read_or_create_key(conf->key, &key, error))
-        return CLI_CONF;
+        return KM_ERR_CONF;
 
-    enum cli_exit code = identity_exchange(conf, km_bytes(jwt.data, jwt.len), key, &cert, error);
-    workload->is_jwt_spent = cli_is_refusal(code) && is_variable && has_expired(&jwt);
-    if (code != CLI_OK)
-        return code;
+    enum km_err err = identity_exchange(conf, km_bytes(jwt.data, jwt.len), key, &cert, error);
+    workload->is_jwt_spent = cluster_is_refusal(err) && is_variable && has_expired(&jwt);
+    if (err != KM_OK)
+        return err;
 
     if (km_pem_write_cert(path, cert, KM_FILE_REPLACE, error) ||
         read_identity(path, &workload->identity, error))
-        return CLI_FAILED;
+        return KM_ERR_IO;
 
     mirror_update(workload->config, true /* is_check */);
     (void)list_tokens(workload, path);
     workload->is_renewed = true;
-    return CLI_OK;
+    return KM_OK;
 }
 
 /* Reads all files again, because the platform replaces the configuration and the JWT. */
-static enum cli_exit renew(struct workload *workload, bool is_forced, struct km_error *error)
+static enum km_err renew(struct workload *workload, bool is_forced, struct km_error *error)
 {
     KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
-    enum cli_exit code = CLI_OK;
+    enum km_err err = KM_OK;
 
     if (km_client_conf_read(workload->config, &conf, error) ||
         read_identity(conf.certificate, &workload->identity, error)) {
-        code = CLI_CONF;
+        err = KM_ERR_CONF;
     } else if (conf.jwt && (is_forced || is_due(workload, conf.certificate))) {
         close_probe(workload);
-        code = exchange(workload, &conf, error);
+        err = exchange(workload, &conf, error);
     }
 
-    if (code != CLI_OK)
+    if (err != KM_OK)
         km_error_set(error, "cannot exchange the JWT for a certificate: %s", error->reason);
-    return code;
+    return err;
 }
 
 enum cli_exit workload_renew(const char *config, bool is_forced, struct km_identity *ret)
@@ -293,10 +293,10 @@ enum cli_exit workload_renew(const char *config, bool is_forced, struct km_ident
 
     KM_TRY(cli_disable_core_dumps());
 
-    enum cli_exit code = renew(&workload, is_forced, &error);
+    enum km_err err = renew(&workload, is_forced, &error);
     close_probe(&workload);
-    if (code != CLI_OK)
-        return cli_fail(code, &error);
+    if (err)
+        return cli_fail(cli_status_of(err), &error);
 
     if (workload.is_renewed)
         *ret = workload.identity;
@@ -312,16 +312,16 @@ static void warn_if_new(const struct km_error *error)
     own.last_error = *error;
 }
 
-static void schedule_check(enum cli_exit code)
+static void schedule_check(enum km_err err)
 {
     int64_t interval_ms = CHECK_INTERVAL_MS;
 
-    if (cli_is_refusal(code))
+    if (cluster_is_refusal(err))
         interval_ms = REFUSED_INTERVAL_MS;
     if (own.identity.is_workload)
         interval_ms = MIN(interval_ms, 1000 * lifetime_s(&own.identity) / CHECKS_PER_LIFETIME_MIN);
 
-    own.last_code = code;
+    own.last_err = err;
     own.next_check_ms = km_boot_ms() + interval_ms;
 }
 
@@ -335,15 +335,15 @@ static void check_own(void)
 }
 
 /* Requests share a failure until the next check, so that they cannot cause an exchange each. */
-static enum cli_exit renew_for_request(void)
+static enum km_err renew_for_request(void)
 {
     pthread_mutex_lock(&own_lock);
-    if (own.last_code == CLI_OK || km_boot_ms() >= own.next_check_ms)
+    if (own.last_err == KM_OK || km_boot_ms() >= own.next_check_ms)
         check_own();
 
-    enum cli_exit code = own.last_code;
+    enum km_err err = own.last_err;
     pthread_mutex_unlock(&own_lock);
-    return code;
+    return err;
 }
 
 enum cli_exit workload_prepare(bool is_forced, bool waits)
@@ -365,14 +365,14 @@ enum cli_exit workload_prepare(bool is_forced, bool waits)
     for (;;) {
         struct km_error error = {0};
 
-        enum cli_exit code = renew(&own, is_forced, &error);
+        enum km_err err = renew(&own, is_forced, &error);
         close_probe(&own);
-        schedule_check(code);
+        schedule_check(err);
         first_identity = own.identity;
 
-        bool is_usable = code == CLI_OK || time(NULL) <= own.identity.not_after;
-        if (!is_usable && !(waits && code == CLI_UNREACHABLE))
-            return cli_fail(code, &error);
+        bool is_usable = !err || time(NULL) <= own.identity.not_after;
+        if (!is_usable && !(waits && err == KM_ERR_NET))
+            return cli_fail(cli_status_of(err), &error);
 
         warn_if_new(&error);
         if (own.identity.is_workload) /* there is a certificate */

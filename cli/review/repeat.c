@@ -25,10 +25,10 @@ static enum cli_exit send_change(Kmw__Request *request, struct km_error *error)
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     if (session.session == 0)
-        KM_TRY(cluster_try_register(cluster_connect(), &session, error));
+        KM_TRY(cli_status_of(cluster_try_register(cluster_connect(), &session, error)));
 
     request->change = &session;
-    enum cli_exit code = cluster_try_call(cluster_connect(), request, &reply, error);
+    enum cli_exit code = cli_status_of(cluster_try_call(cluster_connect(), request, &reply, error));
 
     session.acked = session.number++;
     return code;
@@ -93,7 +93,7 @@ static enum cli_exit revoke_other_keys(const struct review_change *change, struc
     const ProtobufCBinaryData kept = read_hex(review_args(change), "fingerprint", key, sizeof(key));
 
     body.only = (char *)review_identity(change, who);
-    KM_TRY(cluster_try_call(cluster_connect(), &request, &reply, error));
+    KM_TRY(cli_status_of(cluster_try_call(cluster_connect(), &request, &reply, error)));
 
     /* If the cluster has the new key, it has this change too, and any other key is a later one. */
     for (size_t i = 0; i < reply->identity_list->n_entries; i++)
@@ -254,7 +254,7 @@ static enum cli_exit send_finish(struct lost_states *lost, bool opens)
     body.lost_states = lost->pointers;
     body.n_lost_states = lost->n;
     lost->n = 0;
-    return cluster_call(cluster_connect(), &request, &reply);
+    return CLI_LOGGED(cluster_try_call, cluster_connect(), &request, &reply);
 }
 
 static bool has_role(const json_t *object, const char *role)

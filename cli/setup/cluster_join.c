@@ -86,7 +86,7 @@ static enum cli_exit send_claim(struct join *job, bool is_ready, Kmw__Reply **re
 
     body.claim = km_bytes(job->claim, CLAIM_LEN);
     body.is_ready = is_ready;
-    return cluster_try_call(job->client, &request, ret, error);
+    return cli_status_of(cluster_try_call(job->client, &request, ret, error));
 }
 
 /* --- the files --- */

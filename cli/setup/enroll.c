@@ -263,7 +263,7 @@ static enum cli_exit request_certificate(struct enrollment *job)
     KM_TRY(invitation_files_open(job->invitation, &files));
     KM_TRY(cluster_open(files.config.path, cli_options.timeout_s, &client));
 
-    enum cli_exit code = cluster_try_call(client, &request, &reply, &error);
+    enum cli_exit code = cli_status_of(cluster_try_call(client, &request, &reply, &error));
     if (error.rv == CKR_KEY_CHANGED) /* another invitation has enrolled the installed key */
         return refuse_to_replace(job->paths[KEY]);
 

@@ -256,7 +256,7 @@ enum cli_exit setup_await_serving(const struct setup *setup, const char *config,
         if (!client)
             return CLI_CONF;
 
-        bool has_replied = cluster_try_call(client, &request, &reply, NULL) == CLI_OK;
+        bool has_replied = cluster_try_call(client, &request, &reply, NULL) == KM_OK;
         *ret_n = has_replied ? reply->server_list->n_servers : 0;
         if (*ret_n > 0)
             return CLI_OK;

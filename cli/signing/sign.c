@@ -228,7 +228,8 @@ static enum cli_exit try_versions(const struct command *command, const Kmw__KeyS
         signer.mech = command->signer.mech;
         signer.is_for_jwt = command->is_jwt;
 
-        enum cli_exit code = signer_verify(&signer, input, signature, &is_valid, &error);
+        enum cli_exit code =
+            cli_status_of(signer_verify(&signer, input, signature, &is_valid, &error));
         if (code != CLI_OK)
             return cli_fail(code, &error);
 
@@ -255,7 +256,8 @@ static enum cli_exit find_version(const struct command *command, ProtobufCBinary
         return CLI_OK;
 
     /* The server may lag, so the leader may know a further version. */
-    enum cli_exit code = key_request_show_confirmed(command->signer.login, key, &reply, &error);
+    enum cli_exit code =
+        cli_status_of(key_request_show_confirmed(command->signer.login, key, &reply, &error));
     if (code != CLI_OK)
         return cli_fail_in(code, &error, "cannot verify %s", command->io.input_name);
 

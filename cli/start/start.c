@@ -88,7 +88,7 @@ enum cli_exit cli_run_with_secure_heap(const struct cli_command *command, int n,
     int status = may_lock ? CRYPTO_secure_malloc_init(heap_size, 32 /* minsize */) : HEAP_READY;
 
     if (status == HEAP_FAILED)
-        return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
+        return KM_LOG_FAILURE(CLI_FAILED, KM_SECRET_NO_MEMORY);
     if (status == HEAP_NOT_LOCKED && is_threaded)
         km_log(KM_LOG_WARN, "cannot lock memory, so private keys may be written to swap; raise "
                             "`ulimit -l` to 4096");

@@ -36,6 +36,7 @@ CK_RV km_err_rv(enum km_err err)
     case KM_ERR_NOMEM:
         return CKR_HOST_MEMORY;
     case KM_ERR_ARG:
+    case KM_ERR_USAGE:
         return CKR_ARGUMENTS_BAD;
     case KM_ERR_CONF:
         return CKR_GENERAL_ERROR;
@@ -55,14 +56,24 @@ CK_RV km_err_rv(enum km_err err)
     case KM_ERR_QUORUM:
         return CKR_DEVICE_ERROR;
     case KM_ERR_DENIED:
+    case KM_ERR_PROHIBITED:
+    case KM_ERR_NAME_TAKEN:
+    case KM_ERR_PENDING:
         return CKR_ACTION_PROHIBITED;
+    case KM_ERR_NO_TOKEN:
+        return CKR_TOKEN_NOT_PRESENT;
+    case KM_ERR_WRONG_PIN:
+        return CKR_PIN_INCORRECT;
     case KM_ERR_NOT_FOUND:
         return CKR_OBJECT_HANDLE_INVALID;
     case KM_ERR_EXISTS:
     case KM_ERR_BUSY:
     case KM_ERR_CRYPTO:
+    case KM_ERR_REFUSED:
+    case KM_ERR_NO_ACCESS:
         return CKR_FUNCTION_FAILED;
     case KM_ERR_UNSUPPORTED:
+    case KM_ERR_ALGORITHM:
         return CKR_MECHANISM_INVALID;
     case KM_ERR_TOO_LARGE:
         return CKR_DATA_LEN_RANGE;

@@ -10,32 +10,42 @@
 #include <stdint.h>
 
 /* Servers send each other these codes by number, so add new ones only at the end. */
-#define KM_ERRORS(X)                                            \
-    X(NOMEM, "out of memory")                                   \
-    X(ARG, "invalid argument")                                  \
-    X(CONF, "invalid configuration")                            \
-    X(IO, "input/output error")                                 \
-    X(NET, "network error")                                     \
-    X(TIMEOUT, "deadline passed")                               \
-    X(PROTO, "malformed message")                               \
-    X(VERSION, "unknown format version")                        \
-    X(TLS, "TLS failure")                                       \
-    X(IDENTITY, "certificate without a valid keymoot identity") \
-    X(DENIED, "not permitted")                                  \
-    X(NOT_FOUND, "not found")                                   \
-    X(EXISTS, "exists already")                                 \
-    X(NOT_LEADER, "no leader known")                            \
-    X(NO_LEASE, "this server may be out of date")               \
-    X(BUSY, "over a limit, try again")                          \
-    X(UNDECIDED, "proposed, outcome unknown")                   \
-    X(CORRUPT, "stored data is damaged")                        \
-    X(CRYPTO, "cryptographic failure")                          \
-    X(UNSUPPORTED, "not supported")                             \
-    X(TOO_LARGE, "over the size limit")                         \
-    X(FULL, "no space left")                                    \
-    X(CLOSED, "closed")                                         \
-    X(QUORUM, "a server that would vote does not answer")       \
-    X(TOO_OLD, "written by a build older than 0.1.0-rc1, the first release; use that build")
+#define KM_ERRORS(X)                                                                         \
+    X(NOMEM, "out of memory")                                                                \
+    X(ARG, "invalid argument")                                                               \
+    X(CONF, "invalid configuration")                                                         \
+    X(IO, "input/output error")                                                              \
+    X(NET, "network error")                                                                  \
+    X(TIMEOUT, "deadline passed")                                                            \
+    X(PROTO, "malformed message")                                                            \
+    X(VERSION, "unknown format version")                                                     \
+    X(TLS, "TLS failure")                                                                    \
+    X(IDENTITY, "certificate without a valid keymoot identity")                              \
+    X(DENIED, "not permitted")                                                               \
+    X(NOT_FOUND, "not found")                                                                \
+    X(EXISTS, "exists already")                                                              \
+    X(NOT_LEADER, "no leader known")                                                         \
+    X(NO_LEASE, "this server may be out of date")                                            \
+    X(BUSY, "over a limit, try again")                                                       \
+    X(UNDECIDED, "proposed, outcome unknown")                                                \
+    X(CORRUPT, "stored data is damaged")                                                     \
+    X(CRYPTO, "cryptographic failure")                                                       \
+    X(UNSUPPORTED, "not supported")                                                          \
+    X(TOO_LARGE, "over the size limit")                                                      \
+    X(FULL, "no space left")                                                                 \
+    X(CLOSED, "closed")                                                                      \
+    X(QUORUM, "a server that would vote does not answer")                                    \
+    X(TOO_OLD, "written by a build older than 0.1.0-rc1, the first release; use that build") \
+    /* Only clients have the rest; libclient/call.h explains them. */                        \
+    X(USAGE, "invalid option")                                                               \
+    X(REFUSED, "refused")                                                                    \
+    X(PROHIBITED, "not possible for this object")                                            \
+    X(NO_TOKEN, "no such token")                                                             \
+    X(NAME_TAKEN, "the name is taken")                                                       \
+    X(ALGORITHM, "algorithm not permitted")                                                  \
+    X(NO_ACCESS, "no access to the token")                                                   \
+    X(WRONG_PIN, "wrong PIN")                                                                \
+    X(PENDING, "waits for approval")
 
 enum km_err {
     KM_OK = 0,
@@ -55,7 +65,6 @@ struct km_failed_request {
     uint64_t approval_id; /* of the approval that the request waits for */
     char rule[72];        /* that denied the request */
     char remedy[240];
-    int exit_status; /* for callers that get only an enum km_err */
 };
 
 /* What an HSM failed at, from which `keymoot hsm check` chooses another setting. */

@@ -19,6 +19,9 @@ struct km_secret {
 
 #define KM_SECRET_EMPTY ((struct km_secret){NULL, 0, 0})
 
+/* The reason for a failure of km_secret_new. */
+#define KM_SECRET_NO_MEMORY "cannot allocate locked memory; raise `ulimit -l`"
+
 /* Makes `secret` hold `len` zero bytes in locked, undumpable memory. The caller frees with
  * km_secret_free. Errors: KM_ERR_NOMEM (also when the locked-memory limit is reached). */
 enum km_err km_secret_new(struct km_secret *secret, size_t len) KM_CHECKED;

@@ -447,7 +447,7 @@ static enum cli_exit send_request(struct job *job, struct object *objects, size_
     request.token = job->token->id;
 
     if (is_dry_run)
-        KM_TRY(cluster_call(cluster_connect(), &request, &reply));
+        KM_TRY(CLI_LOGGED(cluster_try_call, cluster_connect(), &request, &reply));
     else
         KM_TRY(cluster_call_once(cluster_connect(), &request, &reply));
 

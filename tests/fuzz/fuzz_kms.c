@@ -29,9 +29,9 @@ static unsigned n_decryptions;
 
 /* --- the cluster --- */
 
-enum cli_exit key_resolve_object(struct login *login, struct key_selector selector,
-                                 const uint64_t *classes, size_t n, Kmw__Reply **ret_reply,
-                                 Kmw__Object **ret, struct km_error *error)
+enum km_err key_resolve_object(struct login *login, struct key_selector selector,
+                               const uint64_t *classes, size_t n, Kmw__Reply **ret_reply,
+                               Kmw__Object **ret, struct km_error *error)
 {
     static uint8_t series[16];
     static Kmw__Object key = {.series = {sizeof(series), series}};
@@ -39,7 +39,7 @@ enum cli_exit key_resolve_object(struct login *login, struct key_selector select
     (void)login, (void)selector, (void)classes, (void)n, (void)error;
     *ret_reply = kmw__reply__unpack(NULL, 0, series);
     *ret = &key;
-    return CLI_OK;
+    return KM_OK;
 }
 
 Kmw__Key key_reference(ProtobufCBinaryData id, uint32_t version)
@@ -47,8 +47,8 @@ Kmw__Key key_reference(ProtobufCBinaryData id, uint32_t version)
     return (Kmw__Key){.id = id, .version = version};
 }
 
-enum cli_exit key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **ret,
-                               struct km_error *error)
+enum km_err key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **ret,
+                             struct km_error *error)
 {
     Kmw__KeyInfo info = KMW__KEY_INFO__INIT;
     Kmw__KeyShowReply show = KMW__KEY_SHOW_REPLY__INIT;
@@ -58,17 +58,12 @@ enum cli_exit key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **r
     show.key = &info;
     km_message_select(&reply.base, &show.base);
     *ret = km_message_dup(&reply.base);
-    return CLI_OK;
+    return KM_OK;
 }
 
 void cluster_free_reply(Kmw__Reply **reply)
 {
     kmw__reply__free_unpacked(*reply, NULL);
-}
-
-enum km_err login_classify(const struct km_error *error)
-{
-    fuzz_fail("the search has failed: %s", error->reason);
 }
 
 enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plaintext,

@@ -117,7 +117,8 @@ def test_refusals_are_recognized_whatever_their_status():
 
 def test_each_error_code_and_each_check_of_the_doctor_is_explained():
     page = (SOURCE / "docs/reference/errors.md").read_text()
-    statuses = dict(re.findall(r"(CLI_\w+) = (\d+)", (SOURCE / "libclient/status.h").read_text()))
+    header = (SOURCE / "common/program/status.h").read_text()
+    statuses = dict(re.findall(r"(CLI_\w+) = (\d+)", header))
     names = re.findall(r'\[(CLI_\w+)] = "(\w+)"', (SOURCE / "cli/core/options.c").read_text())
     codes = {(code, statuses[name]) for name, code in names}
     checks = re.findall(r'{"([\w-]+)", doctor_', (SOURCE / "cli/doctor/doctor.c").read_text())
