@@ -5,7 +5,7 @@
  */
 #include "agent/setup.h"
 
-#include "cli/core/pin.h"
+#include "common/program/command/pin.h"
 #include "common/util/conf.h"
 #include "common/util/file.h"
 #include "common/util/quote.h"

@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include "agent/options.h"
+#include "common/program/start/agent_options.h"
 #include "agent/vault/agent.h"
 
 /* --- bearer.c: the bearer token that programs send to the agent --- */

@@ -4,7 +4,7 @@
  */
 #include "cli/commands.h"
 
-#include "cli/start/flags.h"
+#include "cli/core/flags.h"
 #include "common/util/log.h"
 
 #include <string.h>

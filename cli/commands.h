@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include "cli/start/start.h"
+#include "common/program/start/start.h"
 
 /* The rows of commands.def, followed by {0}. */
 extern const struct cli_command cli_commands[];

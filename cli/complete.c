@@ -8,7 +8,7 @@
 
 #include "cli/commands.h"
 
-#include "cli/client/context.h"
+#include "common/program/client/context.h"
 #include "cli/client/key.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/policy/policy.h"

@@ -28,12 +28,12 @@ cli/drill/faults.inc: cli/drill/faults.sh
 		$(srcdir)/cli/drill/faults.sh >$@.tmp && mv $@.tmp $@
 
 cli_libkmcli_a_SOURCES = \
-	agent/kmip/tls.c \
-	agent/kmip/tls.h \
-	agent/options.c \
-	agent/options.h \
-	console/options.c \
-	console/options.h \
+	common/net/kmip_tls.c \
+	common/net/kmip_tls.h \
+	common/program/start/agent_options.c \
+	common/program/start/agent_options.h \
+	common/program/start/console_options.c \
+	common/program/start/console_options.h \
 	cli/audit/audit.h \
 	cli/audit/checkpoint.c \
 	cli/audit/cluster.c \
@@ -62,9 +62,9 @@ cli_libkmcli_a_SOURCES = \
 	cli/client/certificate.h \
 	cli/client/cluster.c \
 	cli/client/cluster.h \
-	cli/client/context.c \
-	cli/client/context.h \
-	cli/client/defaults.c \
+	common/program/client/context.c \
+	common/program/client/context.h \
+	common/program/client/defaults.c \
 	cli/client/identity_list.c \
 	cli/client/identity_list.h \
 	cli/client/key.c \
@@ -77,10 +77,10 @@ cli_libkmcli_a_SOURCES = \
 	cli/client/new_token.h \
 	cli/client/own_server.c \
 	cli/client/own_server.h \
-	cli/client/saved_tokens.c \
-	cli/client/saved_tokens.h \
-	cli/client/server_list.c \
-	cli/client/server_list.h \
+	common/program/client/saved_tokens.c \
+	common/program/client/saved_tokens.h \
+	common/program/client/server_list.c \
+	common/program/client/server_list.h \
 	cli/client/signer.c \
 	cli/client/signer.h \
 	cli/cluster/add.c \
@@ -116,15 +116,15 @@ cli_libkmcli_a_SOURCES = \
 	cli/core/daemon.h \
 	cli/core/diff.c \
 	cli/core/diff.h \
-	cli/core/file_owner.c \
+	common/program/command/file_owner.c \
 	cli/core/input.c \
 	cli/core/input.h \
-	cli/core/options.c \
+	common/program/command/command.c \
 	cli/core/out_file.c \
 	cli/core/out_file.h \
 	cli/core/output.c \
-	cli/core/pin.c \
-	cli/core/pin.h \
+	common/program/command/pin.c \
+	common/program/command/pin.h \
 	cli/core/progress.c \
 	cli/core/progress.h \
 	cli/doctor/backup_timer.c \
@@ -235,7 +235,7 @@ cli_libkmcli_a_SOURCES = \
 	cli/pki/credentials.c \
 	cli/pki/credentials.h \
 	cli/pki/csr.c \
-	cli/pki/identity.c \
+	common/program/renewal/identity.c \
 	cli/pki/identity.h \
 	cli/pki/init.c \
 	cli/pki/install.c \
@@ -245,20 +245,20 @@ cli_libkmcli_a_SOURCES = \
 	cli/pki/local_server.c \
 	cli/pki/local_server.h \
 	cli/pki/master_key.c \
-	cli/pki/mirror_update.c \
-	cli/pki/mirror_update.h \
+	common/program/renewal/mirror_update.c \
+	common/program/renewal/mirror_update.h \
 	cli/pki/pair.c \
 	cli/pki/pki.c \
 	cli/pki/pki.h \
 	cli/pki/renew.c \
 	cli/pki/request.c \
 	cli/pki/show.c \
-	cli/pki/timer_list.c \
-	cli/pki/timer_list.h \
+	common/program/renewal/timer_list.c \
+	common/program/renewal/timer_list.h \
 	cli/pki/timer_run.c \
 	cli/pki/timer_run.h \
-	cli/pki/workload.c \
-	cli/pki/workload.h \
+	common/program/renewal/workload.c \
+	common/program/renewal/workload.h \
 	cli/review/changes.c \
 	cli/review/command.c \
 	cli/review/export.c \
@@ -279,6 +279,6 @@ cli_libkmcli_a_SOURCES = \
 	cli/signing/output.c \
 	cli/signing/sign.c \
 	cli/signing/signing.h \
-	cli/start/flags.h \
-	cli/start/start.c \
-	cli/start/start.h
+	cli/core/flags.h \
+	common/program/start/start.c \
+	common/program/start/start.h

@@ -9,7 +9,7 @@
 #include "cli/client/cluster.h"
 #include "cli/pki/admin_key.h"
 #include "common/program/process.h"
-#include "cli/core/pin.h"
+#include "common/program/command/pin.h"
 #include "common/util/log.h"
 
 #include <errno.h>

@@ -9,7 +9,7 @@
 #include "common/net/local_http.h"
 #include "common/program/values.h"
 #include "common/util/identity.h"
-#include "console/options.h"
+#include "common/program/start/console_options.h"
 #include "common/program/status.h"
 
 struct console {

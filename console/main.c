@@ -7,7 +7,7 @@
 
 #include "cli/client/cluster.h"
 #include "cli/pki/pki.h"
-#include "cli/start/start.h"
+#include "common/program/start/start.h"
 #include "common/program/process.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"

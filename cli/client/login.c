@@ -4,7 +4,7 @@
  */
 #include "cli/client/login.h"
 
-#include "cli/core/pin.h"
+#include "common/program/command/pin.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
 #include "common/util/try.h"

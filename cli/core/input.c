@@ -5,7 +5,7 @@
  */
 #include "cli/core/input.h"
 
-#include "cli/core/pin.h"
+#include "common/program/command/pin.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/try.h"

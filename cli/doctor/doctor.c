@@ -7,7 +7,7 @@
 
 #include "cli/doctor/doctor.h"
 
-#include "cli/client/context.h"
+#include "common/program/client/context.h"
 #include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/log.h"

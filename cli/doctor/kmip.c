@@ -6,7 +6,7 @@
 #include "cli/doctor/doctor.h"
 
 #include "agent/kmip/listener.h"
-#include "agent/kmip/tls.h"
+#include "common/net/kmip_tls.h"
 #include "cli/client/certificate.h"
 #include "cli/client/login.h"
 #include "cli/pki/pki.h"

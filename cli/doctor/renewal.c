@@ -7,7 +7,7 @@
 
 #include "cli/doctor/doctor.h"
 
-#include "cli/pki/timer_list.h"
+#include "common/program/renewal/timer_list.h"
 #include "common/program/process.h"
 #include "common/util/try.h"
 #include "common/wire/mirror.h"

@@ -5,7 +5,7 @@
  */
 #include "cli/doctor/doctor.h"
 
-#include "cli/client/context.h"
+#include "common/program/client/context.h"
 #include "cli/client/login.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/pkcs11/waiver.h"

@@ -5,8 +5,8 @@
 #include "config.h"
 
 #include "cli/drill/drill.h"
-#include "cli/client/context.h"
-#include "cli/core/pin.h"
+#include "common/program/client/context.h"
+#include "common/program/command/pin.h"
 #include "common/program/process.h"
 #include "common/util/log.h"
 

@@ -6,7 +6,7 @@
  */
 #include "cli/drill/workload.h"
 
-#include "cli/core/pin.h"
+#include "common/program/command/pin.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"

@@ -5,8 +5,8 @@
  */
 #include "config.h"
 
-#include "cli/client/context.h"
-#include "cli/core/pin.h"
+#include "common/program/client/context.h"
+#include "common/program/command/pin.h"
 #include "cli/envelope/io.h"
 #include "cli/envelope/key.h"
 

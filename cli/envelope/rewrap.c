@@ -5,7 +5,7 @@
  */
 #include "config.h"
 
-#include "cli/core/pin.h"
+#include "common/program/command/pin.h"
 #include "cli/envelope/io.h"
 #include "cli/envelope/key.h"
 

@@ -6,7 +6,7 @@
 #include "cli/pki/invitation.h"
 
 #include "cli/client/new_token.h"
-#include "cli/core/pin.h"
+#include "common/program/command/pin.h"
 #include "cli/governance/identity_admit.h"
 #include "cli/governance/policy_access.h"
 #include "common/util/duration.h"

@@ -4,7 +4,7 @@
  * rules that come close do not match. Without an action, it lists an identity's access. Main
  * thread.
  */
-#include "cli/client/context.h"
+#include "common/program/client/context.h"
 #include "cli/client/key.h"
 #include "cli/governance/policy_access.h"
 #include "cli/governance/policy_file.h"

@@ -8,9 +8,9 @@
 
 #include "cli/keys/keys.h"
 
-#include "cli/client/context.h"
-#include "cli/core/pin.h"
-#include "cli/pki/workload.h"
+#include "common/program/client/context.h"
+#include "common/program/command/pin.h"
+#include "common/program/renewal/workload.h"
 #include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/log.h"

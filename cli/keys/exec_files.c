@@ -10,7 +10,7 @@
 #include "cli/keys/keys.h"
 
 #include "cli/core/cli.h"
-#include "cli/pki/workload.h"
+#include "common/program/renewal/workload.h"
 #include "common/program/process.h"
 #include "common/util/file.h"
 #include "common/util/log.h"

@@ -5,7 +5,7 @@
  */
 #include "cli/client/certificate.h"
 
-#include "cli/core/pin.h"
+#include "common/program/command/pin.h"
 #include "cli/keys/keys.h"
 #include "cli/pki/identity.h"
 #include "common/pkcs11/cryptoki.h"

@@ -3,7 +3,7 @@
  * keymoot secret get, list, history and destroy, and what all commands for secrets share. Main
  * thread.
  */
-#include "cli/client/context.h"
+#include "common/program/client/context.h"
 #include "cli/client/key.h"
 #include "cli/core/out_file.h"
 #include "cli/client/last_use.h"

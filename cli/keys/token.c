@@ -6,7 +6,7 @@
 #include "cli/client/key.h"
 #include "cli/client/last_use.h"
 #include "cli/client/new_token.h"
-#include "cli/core/pin.h"
+#include "common/program/command/pin.h"
 #include "cli/keys/trash.h"
 
 #include "common/pkcs11/cryptoki.h"

@@ -10,7 +10,7 @@
 #include "cli/pki/admin_key.h"
 
 #include "cli/core/daemon.h"
-#include "cli/core/pin.h"
+#include "common/program/command/pin.h"
 #include "cli/pki/identity.h"
 #include "cli/pki/local_server.h"
 #include "cli/pki/pki.h"

@@ -10,7 +10,7 @@
 
 #include "cli/pki/identity.h"
 
-#include "cli/client/server_list.h"
+#include "common/program/client/server_list.h"
 #include "cli/core/daemon.h"
 #include "common/util/file.h"
 #include "common/util/log.h"

@@ -6,7 +6,7 @@
  */
 #include "config.h"
 
-#include "cli/client/server_list.h"
+#include "common/program/client/server_list.h"
 #include "cli/core/input.h"
 #include "cli/pki/credentials.h"
 #include "cli/pki/invitation.h"

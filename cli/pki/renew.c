@@ -4,14 +4,14 @@
  * list of servers and the mirror. The CA file is left alone, because a compromised server must not
  * choose whom clients trust. Main thread.
  */
-#include "cli/client/saved_tokens.h"
-#include "cli/client/server_list.h"
+#include "common/program/client/saved_tokens.h"
+#include "common/program/client/server_list.h"
 #include "cli/pki/identity.h"
-#include "cli/pki/mirror_update.h"
+#include "common/program/renewal/mirror_update.h"
 #include "cli/pki/pki.h"
-#include "cli/pki/timer_list.h"
+#include "common/program/renewal/timer_list.h"
 #include "cli/pki/timer_run.h"
-#include "cli/pki/workload.h"
+#include "common/program/renewal/workload.h"
 
 #include "common/util/file.h"
 #include "common/util/log.h"

@@ -7,7 +7,7 @@
 #include "cli/pki/invitation.h"
 #include "cli/setup/setup.h"
 
-#include "cli/client/context.h"
+#include "common/program/client/context.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/util/quote.h"

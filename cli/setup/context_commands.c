@@ -2,11 +2,11 @@
  *
  * keymoot context add, use, remove and list. Each prints the resulting list. Main thread.
  */
-#include "cli/client/context.h"
+#include "common/program/client/context.h"
 
-#include "cli/core/pin.h"
+#include "common/program/command/pin.h"
 #include "cli/pki/pki.h"
-#include "cli/pki/timer_list.h"
+#include "common/program/renewal/timer_list.h"
 #include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/log.h"

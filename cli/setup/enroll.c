@@ -10,11 +10,11 @@
 
 #include "cli/pki/invitation.h"
 
-#include "cli/client/context.h"
-#include "cli/client/saved_tokens.h"
-#include "cli/client/server_list.h"
-#include "cli/pki/mirror_update.h"
-#include "cli/pki/timer_list.h"
+#include "common/program/client/context.h"
+#include "common/program/client/saved_tokens.h"
+#include "common/program/client/server_list.h"
+#include "common/program/renewal/mirror_update.h"
+#include "common/program/renewal/timer_list.h"
 #include "cli/setup/enroll_jwt.h"
 #include "cli/setup/setup.h"
 #include "common/pkcs11/cryptoki.h"

@@ -8,10 +8,10 @@
 
 #include "cli/setup/enroll_jwt.h"
 
-#include "cli/client/server_list.h"
-#include "cli/core/pin.h"
+#include "common/program/client/server_list.h"
+#include "common/program/command/pin.h"
 #include "cli/pki/invitation.h"
-#include "cli/pki/workload.h"
+#include "common/program/renewal/workload.h"
 #include "cli/setup/setup.h"
 #include "common/util/conf.h"
 #include "common/util/log.h"

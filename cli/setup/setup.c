@@ -8,7 +8,7 @@
 #include "cli/setup/setup.h"
 
 #include "cli/core/daemon.h"
-#include "cli/core/pin.h"
+#include "common/program/command/pin.h"
 #include "cli/pki/invitation.h"
 #include "common/program/process.h"
 

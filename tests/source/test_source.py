@@ -119,7 +119,7 @@ def test_each_error_code_and_each_check_of_the_doctor_is_explained():
     page = (SOURCE / "docs/reference/errors.md").read_text()
     header = (SOURCE / "common/program/status.h").read_text()
     statuses = dict(re.findall(r"(CLI_\w+) = (\d+)", header))
-    names = re.findall(r'\[(CLI_\w+)] = "(\w+)"', (SOURCE / "cli/core/options.c").read_text())
+    names = re.findall(r'\[(CLI_\w+)] = "(\w+)"', (SOURCE / "common/program/command/command.c").read_text())
     codes = {(code, statuses[name]) for name, code in names}
     checks = re.findall(r'{"([\w-]+)", doctor_', (SOURCE / "cli/doctor/doctor.c").read_text())
 

@@ -5,12 +5,12 @@
  */
 #include "config.h"
 
-#include "cli/pki/mirror_update.h"
+#include "common/program/renewal/mirror_update.h"
 
-#include "cli/client/server_list.h"
+#include "common/program/client/server_list.h"
 #include "cli/pki/identity.h"
 #include "cli/pki/pki.h"
-#include "cli/pki/timer_list.h"
+#include "common/program/renewal/timer_list.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/try.h"

@@ -6,7 +6,7 @@
  */
 #include "config.h"
 
-#include "cli/core/pin.h"
+#include "common/program/command/pin.h"
 
 #include "common/program/invisible.h"
 #include "common/util/conf.h"

@@ -2,7 +2,7 @@
  *
  * Fetches a client's list of tokens and saves it. Main thread.
  */
-#include "cli/client/saved_tokens.h"
+#include "common/program/client/saved_tokens.h"
 
 #include "cli/client/cluster.h"
 #include "common/client/token_file.h"

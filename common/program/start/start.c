@@ -3,12 +3,12 @@
  * Starts keymoot and the keymoot-GROUP programs, and runs a command. OpenSSL is initialized without
  * the system's configuration, which might load keymoot's own PKCS#11 module. Main thread.
  */
-#include "cli/start/start.h"
+#include "common/program/start/start.h"
 
-#include "cli/client/context.h"
-#include "cli/core/pin.h"
-#include "cli/pki/workload.h"
-#include "cli/start/flags.h"
+#include "common/program/client/context.h"
+#include "common/program/command/pin.h"
+#include "common/program/renewal/workload.h"
+#include "cli/core/flags.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 

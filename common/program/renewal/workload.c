@@ -8,12 +8,12 @@
 #include "config.h"
 
 #include "common/client/token_file.h"
-#include "cli/pki/workload.h"
+#include "common/program/renewal/workload.h"
 
 #include "cli/client/login.h"
-#include "cli/core/pin.h"
+#include "common/program/command/pin.h"
 #include "cli/pki/identity.h"
-#include "cli/pki/mirror_update.h"
+#include "common/program/renewal/mirror_update.h"
 #include "cli/pki/pki.h"
 #include "common/policy/workload.h"
 #include "common/util/array.h"

@@ -5,7 +5,7 @@
  */
 #include "config.h"
 
-#include "cli/pki/timer_list.h"
+#include "common/program/renewal/timer_list.h"
 
 #include "common/client/client.h"
 #include "common/util/file.h"

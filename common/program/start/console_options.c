@@ -2,7 +2,7 @@
  *
  * The console's options and its help text. Main thread.
  */
-#include "console/options.h"
+#include "common/program/start/console_options.h"
 
 #include "cli/core/cli.h"
 #include "common/program/process.h"

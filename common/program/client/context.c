@@ -5,7 +5,7 @@
  */
 #include "config.h"
 
-#include "cli/client/context.h"
+#include "common/program/client/context.h"
 
 #include "cli/core/cli.h"
 #include "common/util/conf.h"

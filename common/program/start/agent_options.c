@@ -2,7 +2,7 @@
  *
  * The agent's options and its help text. Main thread.
  */
-#include "agent/options.h"
+#include "common/program/start/agent_options.h"
 
 #include "cli/core/cli.h"
 #include "common/util/log.h"

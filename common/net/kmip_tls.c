@@ -4,7 +4,7 @@
  * offers TLS 1.2, which many KMIP clients need. Every connection has exactly one handshake, in
  * which the client presents its certificate. Any thread.
  */
-#include "agent/kmip/tls.h"
+#include "common/net/kmip_tls.h"
 
 #include "common/util/file.h"
 #include "common/util/quote.h"

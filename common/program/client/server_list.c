@@ -7,7 +7,7 @@
  */
 #include "config.h"
 
-#include "cli/client/server_list.h"
+#include "common/program/client/server_list.h"
 
 #include "common/client/resolver.h"
 #include "common/util/clock.h"

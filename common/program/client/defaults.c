@@ -4,7 +4,7 @@
  * is used only with its configuration, and its PIN only with its token, because wrong PINs lock the
  * caller out. Main thread.
  */
-#include "cli/client/context.h"
+#include "common/program/client/context.h"
 
 #include "cli/client/login.h"
 #include "common/util/log.h"
