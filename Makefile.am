@@ -33,6 +33,7 @@ include module/local.mk
 if TOOLS
 include server/local.mk
 include libclient/local.mk
+include common/program/local.mk
 include cli/local.mk
 include agent/local.mk
 include console/local.mk

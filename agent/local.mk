@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-# keymoot-agent, which `keymoot agent` executes. cli/local.mk has the files that keymoot links too.
+# keymoot-agent, which `keymoot agent` executes.
 bin_PROGRAMS += keymoot-agent
-keymoot_agent_CFLAGS = $(cli_flags)
-keymoot_agent_LDFLAGS = $(cli_link_flags)
-keymoot_agent_LDADD = $(cli_archives) $(tools_libs) $(cli_libs) $(MICROHTTPD_LIBS) \
+keymoot_agent_CFLAGS = $(program_flags)
+keymoot_agent_LDFLAGS = $(program_link_flags)
+keymoot_agent_LDADD = $(program_archives) $(tools_libs) $(program_libs) $(MICROHTTPD_LIBS) \
 	$(GNUTLS_LIBS) $(NGHTTP2_LIBS) $(SYSTEMD_LIBS)
 
 kms_generated = agent/kms/kms.pb-c.c agent/kms/kms.pb-c.h

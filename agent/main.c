@@ -5,15 +5,14 @@
  * renews the certificate and, during an outage, checks whether the cluster is back.
  */
 #include "agent/setup.h"
+
 #include "agent/kmip/listener.h"
 #include "agent/kms/grpc.h"
 #include "agent/kms/kms.h"
-#include "common/program/start/agent_options.h"
 #include "agent/vault/agent.h"
-
-#include "cli/client/cluster.h"
+#include "common/program/client/connect.h"
 #include "common/program/command/pin.h"
-#include "cli/pki/identity.h"
+#include "common/program/renewal/renewal.h"
 #include "common/program/renewal/workload.h"
 #include "common/program/start/start.h"
 #include "common/util/clock.h"
@@ -281,5 +280,7 @@ static enum cli_exit run(void)
 
 int main(int argc, char **argv)
 {
-    cli_program_main("agent", run, argc, argv);
+    static const struct cli_command command = {"agent", "", run, AGENT_FLAGS, AGENT_SUMMARY};
+
+    cli_program_main(&command, argc, argv);
 }

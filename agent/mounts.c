@@ -7,7 +7,7 @@
 
 #include "agent/setup.h"
 
-#include "cli/client/login.h"
+#include "common/program/client/login.h"
 #include "common/util/log.h"
 #include "common/util/quote.h"
 #include "common/util/sanitize.h"

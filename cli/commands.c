@@ -5,9 +5,25 @@
 #include "cli/commands.h"
 
 #include "cli/core/flags.h"
+#include "cli/keys/key_restore_options.h"
+#include "common/program/start/agent_options.h"
+#include "common/program/start/console_options.h"
 #include "common/util/log.h"
 
 #include <string.h>
+
+/* keymoot executes these two as programs, and calls their functions only for help and completion.
+ */
+enum cli_exit cli_agent(void)
+{
+    return agent_parse_options(&(struct agent_options){0});
+}
+
+enum cli_exit cli_console(void)
+{
+    console_parse_options(&(struct console_options){0});
+    return CLI_OK;
+}
 
 const struct cli_command cli_commands[] = {
 #define COMMAND(group, name, run, flags, summary) {group, name, run, flags, summary},

@@ -4,6 +4,7 @@
  */
 #pragma once
 
+#include "cli/core/cli.h"
 #include "common/program/start/start.h"
 
 /* The rows of commands.def, followed by {0}. */

@@ -8,10 +8,10 @@
 
 #include "cli/commands.h"
 
-#include "common/program/client/context.h"
 #include "cli/client/key.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/policy/policy.h"
+#include "common/program/client/context.h"
 #include "common/util/array.h"
 
 #include <fnmatch.h>

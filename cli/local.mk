@@ -2,21 +2,18 @@
 # keymoot, the administration command.
 bin_PROGRAMS += keymoot
 keymoot_CFLAGS = $(cli_flags)
-keymoot_LDFLAGS = $(cli_link_flags)
-keymoot_LDADD = $(cli_archives) $(tools_libs) $(cli_libs) $(SMARTCOLS_LIBS) $(SYSTEMD_LIBS)
+keymoot_LDFLAGS = $(program_link_flags)
+keymoot_LDADD = cli/libkmcli.a $(program_archives) $(tools_libs) $(program_libs) \
+	$(SMARTCOLS_LIBS) $(SYSTEMD_LIBS)
 keymoot_SOURCES = cli/commands.c cli/commands.h cli/complete.c cli/main.c
 EXTRA_keymoot_DEPENDENCIES = keymoot-agent$(EXEEXT) keymoot-console$(EXEEXT) \
 	keymoot-key-restore$(EXEEXT)
 EXTRA_DIST += conf/client.conf
 
-# The commands are an archive, from which keymoot, the agent and the console take what they call.
 noinst_LIBRARIES += cli/libkmcli.a
 cli_libkmcli_a_CFLAGS = $(cli_flags)
-cli_flags = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SMARTCOLS_CFLAGS) $(SODIUM_CFLAGS) \
-	-DKM_MODULE_FILE='"$(pkglibdir)/keymoot-pkcs11.so"' -DKM_CHART_JS='"$(CHART_JS)"'
-cli_link_flags = $(AM_LDFLAGS) -Wl,--as-needed
-cli_archives = cli/libkmcli.a libclient/libkmclient.a
-cli_libs = $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(JANSSON_LIBS) $(SODIUM_LIBS) -lpthread -ldl
+cli_flags = $(program_flags) $(SMARTCOLS_CFLAGS) \
+	-DKM_MODULE_FILE='"$(pkglibdir)/keymoot-pkcs11.so"'
 
 # The drills' shell functions are compiled into the program, as rows of {"NAME", "BODY"}.
 EXTRA_DIST += cli/drill/faults.sh
@@ -28,12 +25,6 @@ cli/drill/faults.inc: cli/drill/faults.sh
 		$(srcdir)/cli/drill/faults.sh >$@.tmp && mv $@.tmp $@
 
 cli_libkmcli_a_SOURCES = \
-	common/net/kmip_tls.c \
-	common/net/kmip_tls.h \
-	common/program/start/agent_options.c \
-	common/program/start/agent_options.h \
-	common/program/start/console_options.c \
-	common/program/start/console_options.h \
 	cli/audit/audit.h \
 	cli/audit/checkpoint.c \
 	cli/audit/cluster.c \
@@ -62,9 +53,6 @@ cli_libkmcli_a_SOURCES = \
 	cli/client/certificate.h \
 	cli/client/cluster.c \
 	cli/client/cluster.h \
-	common/program/client/context.c \
-	common/program/client/context.h \
-	common/program/client/defaults.c \
 	cli/client/identity_list.c \
 	cli/client/identity_list.h \
 	cli/client/key.c \
@@ -77,10 +65,6 @@ cli_libkmcli_a_SOURCES = \
 	cli/client/new_token.h \
 	cli/client/own_server.c \
 	cli/client/own_server.h \
-	common/program/client/saved_tokens.c \
-	common/program/client/saved_tokens.h \
-	common/program/client/server_list.c \
-	common/program/client/server_list.h \
 	cli/client/signer.c \
 	cli/client/signer.h \
 	cli/cluster/add.c \
@@ -116,15 +100,12 @@ cli_libkmcli_a_SOURCES = \
 	cli/core/daemon.h \
 	cli/core/diff.c \
 	cli/core/diff.h \
-	common/program/command/file_owner.c \
+	cli/core/flags.h \
 	cli/core/input.c \
 	cli/core/input.h \
-	common/program/command/command.c \
 	cli/core/out_file.c \
 	cli/core/out_file.h \
 	cli/core/output.c \
-	common/program/command/pin.c \
-	common/program/command/pin.h \
 	cli/core/progress.c \
 	cli/core/progress.h \
 	cli/doctor/backup_timer.c \
@@ -235,8 +216,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/pki/credentials.c \
 	cli/pki/credentials.h \
 	cli/pki/csr.c \
-	common/program/renewal/identity.c \
 	cli/pki/identity.h \
+	cli/pki/identity_name.c \
 	cli/pki/init.c \
 	cli/pki/install.c \
 	cli/pki/invitation.c \
@@ -245,20 +226,14 @@ cli_libkmcli_a_SOURCES = \
 	cli/pki/local_server.c \
 	cli/pki/local_server.h \
 	cli/pki/master_key.c \
-	common/program/renewal/mirror_update.c \
-	common/program/renewal/mirror_update.h \
 	cli/pki/pair.c \
 	cli/pki/pki.c \
 	cli/pki/pki.h \
 	cli/pki/renew.c \
 	cli/pki/request.c \
 	cli/pki/show.c \
-	common/program/renewal/timer_list.c \
-	common/program/renewal/timer_list.h \
 	cli/pki/timer_run.c \
 	cli/pki/timer_run.h \
-	common/program/renewal/workload.c \
-	common/program/renewal/workload.h \
 	cli/review/changes.c \
 	cli/review/command.c \
 	cli/review/export.c \
@@ -278,7 +253,4 @@ cli_libkmcli_a_SOURCES = \
 	cli/signing/key_public.c \
 	cli/signing/output.c \
 	cli/signing/sign.c \
-	cli/signing/signing.h \
-	cli/core/flags.h \
-	common/program/start/start.c \
-	common/program/start/start.h
+	cli/signing/signing.h

@@ -8,8 +8,8 @@
 
 #include "cli/client/cluster.h"
 #include "cli/pki/admin_key.h"
-#include "common/program/process.h"
 #include "common/program/command/pin.h"
+#include "common/program/process.h"
 #include "common/util/log.h"
 
 #include <errno.h>

@@ -94,6 +94,8 @@ common_libkmtools_la_SOURCES = \
 	common/net/http_key.c \
 	common/net/http_tls.c \
 	common/net/http_tls.h \
+	common/net/kmip_tls.c \
+	common/net/kmip_tls.h \
 	common/net/local_http.c \
 	common/net/local_http.h \
 	common/net/remote_address.c \

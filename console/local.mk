@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-# keymoot-console, which `keymoot console` executes. cli/local.mk has its options.
+# keymoot-console, which `keymoot console` executes.
 bin_PROGRAMS += keymoot-console
-keymoot_console_CFLAGS = $(cli_flags)
-keymoot_console_LDFLAGS = $(cli_link_flags)
-keymoot_console_LDADD = $(cli_archives) $(tools_libs) $(cli_libs) $(MICROHTTPD_LIBS) \
+keymoot_console_CFLAGS = $(program_flags)
+keymoot_console_LDFLAGS = $(program_link_flags)
+keymoot_console_LDADD = $(program_archives) $(tools_libs) $(program_libs) $(MICROHTTPD_LIBS) \
 	$(GNUTLS_LIBS) $(UNISTRING_LIBS)
 
 EXTRA_DIST += console/page

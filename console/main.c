@@ -5,10 +5,10 @@
  */
 #include "console/console.h"
 
-#include "cli/client/cluster.h"
-#include "cli/pki/pki.h"
-#include "common/program/start/start.h"
+#include "common/program/client/connect.h"
 #include "common/program/process.h"
+#include "common/program/renewal/pem_file.h"
+#include "common/program/start/start.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
@@ -161,5 +161,7 @@ static enum cli_exit run(void)
 
 int main(int argc, char **argv)
 {
-    cli_program_main("console", run, argc, argv);
+    static const struct cli_command command = {"console", "", run, CONSOLE_FLAGS, CONSOLE_SUMMARY};
+
+    cli_program_main(&command, argc, argv);
 }

@@ -29,9 +29,9 @@ keymoot_fetch_LDADD = $(server_libs) $(CURL_LIBS) $(CRYPTO_LIBS) $(PROTOBUFC_LIB
 bin_PROGRAMS += keymoot-key-restore
 keymoot_key_restore_SOURCES = server/key_restore/main.c
 keymoot_key_restore_CFLAGS = $(cli_flags)
-keymoot_key_restore_LDFLAGS = $(cli_link_flags)
-keymoot_key_restore_LDADD = $(cli_archives) $(server_libs) $(cli_libs) $(SMARTCOLS_LIBS) \
-	$(SYSTEMD_LIBS)
+keymoot_key_restore_LDFLAGS = $(program_link_flags)
+keymoot_key_restore_LDADD = cli/libkmcli.a $(program_archives) $(server_libs) $(program_libs) \
+	$(SMARTCOLS_LIBS) $(SYSTEMD_LIBS)
 
 keymootd_SOURCES = \
 	server/dev/dev.c \

@@ -13,7 +13,6 @@
 #include "agent/kmip/listener.h"
 
 #include "agent/kmip/metrics.h"
-#include "common/net/kmip_tls.h"
 #include "common/net/admission.h"
 #include "common/program/values.h"
 #include "common/util/clock.h"

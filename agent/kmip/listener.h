@@ -5,16 +5,9 @@
  */
 #pragma once
 
+#include "common/net/kmip_tls.h"
 #include "common/program/status.h"
 #include "libclient/login.h"
-
-#define KMIP_PORT "5696" /* assigned by IANA */
-
-struct kmip_settings {
-    const char *certificate_file; /* see kmip_tls_load; it is read again when it changes */
-    const char *address;          /* NULL: KMIP_PORT on all addresses */
-    const char *metrics_address;  /* may be NULL */
-};
 
 struct kmip_listener;
 

@@ -2,15 +2,13 @@
  *
  * Requests to the cluster. Functions that return enum cli_exit return CLI_OK or the exit status.
  * They log the reason for a failure, unless they take a struct km_error. The caller frees replies,
- * usually through KM_CLEANUP(cluster_free_reply). `config` is the path of client.conf; NULL stands
- * for $KEYMOOT_CONF or the default path. Functions without it use the command's. Main thread only,
- * except for the cluster_try_ functions that take a client and fetch no status.
+ * usually through KM_CLEANUP(cluster_free_reply). `config` is as in connect.h; functions without it
+ * use the command's. Main thread only.
  */
 #pragma once
 
 #include "cli/core/cli.h"
-#include "common/util/try.h"
-#include "libclient/call.h"
+#include "common/program/client/connect.h"
 
 #include <limits.h>
 
@@ -35,19 +33,6 @@ struct cluster_selector {
 
 /* --- connecting --- */
 
-/* Reads `config`. Free `ret` with km_client_conf_fini. */
-enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret);
-
-/* Replaces the timeout of client.conf for this process. Unlike --timeout, it is extended while the
- * cluster fails over. Call it before the process has threads. */
-void cluster_set_default_timeout(unsigned timeout_s);
-
-/* Reads `config` and creates a client. `timeout_s` replaces the configured timeouts unless it is
- * 0. Free the client with km_client_free. */
-enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_client **ret);
-
-KM_DEFINE_CLEANUP(cluster_free_client, struct km_client, km_client_free)
-
 /* Returns the command's client (borrowed), which the first call opens as cli_options says. Exits
  * with CLI_CONF if that fails. */
 struct km_client *cluster_connect(void);
@@ -63,9 +48,6 @@ unsigned cluster_connect_for_reconfigure(unsigned timeout_s);
  * reason and returns NULL on failure. */
 struct km_client *cluster_open_server(const char *config, const struct km_client_server *server,
                                       unsigned timeout_ms, bool is_pinned);
-
-/* Returns the name, zone and address of `server` as a line of client.conf. */
-struct km_client_server cluster_address_of(const Kmw__Server *server);
 
 #define CLUSTER_HOST_SIZE 256
 
@@ -90,10 +72,6 @@ enum cli_exit cluster_try_call_server(const Kmw__Server *server, Kmw__Request *r
 /* As cluster_try_call, for a change that must be applied exactly once even if it is retried.
  * Registers a client session and gives the request a sequence number. */
 enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret);
-
-/* Lists the tokens that the caller can see. Sets `*ret`, whose `token_list` is not NULL, only on
- * success. */
-enum cli_exit cluster_list_tokens(struct km_client *client, Kmw__Reply **ret);
 
 /* --- cluster status; `cluster_status` is never NULL in these replies --- */
 
@@ -171,9 +149,6 @@ typedef enum cluster_progress (*cluster_progress_fn)(const Kmw__ClusterStatusRep
  * longer, a lost reply may hide a success, and the leader may change. */
 enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
                                   cluster_progress_fn progress_of, const void *arg);
-
-/* Returns `config`, or if that is NULL the path in $KEYMOOT_CONF or the default (borrowed). */
-const char *cluster_find_config(const char *config);
 
 /* True if `status` lists a member with this name. */
 bool cluster_is_member(const Kmw__ClusterStatusReply *status, const char *name);

@@ -5,11 +5,10 @@
  */
 #include "cli/doctor/doctor.h"
 
-#include "agent/kmip/listener.h"
-#include "common/net/kmip_tls.h"
 #include "cli/client/certificate.h"
 #include "cli/client/login.h"
 #include "cli/pki/pki.h"
+#include "common/net/kmip_tls.h"
 #include "common/util/conf.h"
 #include "common/util/log.h"
 #include "common/util/quote.h"

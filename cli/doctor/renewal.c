@@ -7,8 +7,8 @@
 
 #include "cli/doctor/doctor.h"
 
-#include "common/program/renewal/timer_list.h"
 #include "common/program/process.h"
+#include "common/program/renewal/timer_list.h"
 #include "common/util/try.h"
 #include "common/wire/mirror.h"
 

@@ -5,10 +5,10 @@
  */
 #include "cli/doctor/doctor.h"
 
-#include "common/program/client/context.h"
 #include "cli/client/login.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/pkcs11/waiver.h"
+#include "common/program/client/context.h"
 #include "common/util/file.h"
 #include "common/util/try.h"
 

@@ -5,10 +5,10 @@
  */
 #include "config.h"
 
-#include "common/program/client/context.h"
-#include "common/program/command/pin.h"
 #include "cli/envelope/io.h"
 #include "cli/envelope/key.h"
+#include "common/program/client/context.h"
+#include "common/program/command/pin.h"
 
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"

@@ -5,9 +5,9 @@
  */
 #include "config.h"
 
-#include "common/program/command/pin.h"
 #include "cli/envelope/io.h"
 #include "cli/envelope/key.h"
+#include "common/program/command/pin.h"
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"

@@ -6,9 +6,9 @@
 #include "cli/pki/invitation.h"
 
 #include "cli/client/new_token.h"
-#include "common/program/command/pin.h"
 #include "cli/governance/identity_admit.h"
 #include "cli/governance/policy_access.h"
+#include "common/program/command/pin.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
 #include "common/util/openssl_cleanup.h"

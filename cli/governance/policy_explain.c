@@ -4,11 +4,11 @@
  * rules that come close do not match. Without an action, it lists an identity's access. Main
  * thread.
  */
-#include "common/program/client/context.h"
 #include "cli/client/key.h"
 #include "cli/governance/policy_access.h"
 #include "cli/governance/policy_file.h"
 #include "cli/pki/identity.h"
+#include "common/program/client/context.h"
 
 #include "common/policy/action.h"
 #include "common/policy/check.h"

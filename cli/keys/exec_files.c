@@ -10,8 +10,8 @@
 #include "cli/keys/keys.h"
 
 #include "cli/core/cli.h"
-#include "common/program/renewal/workload.h"
 #include "common/program/process.h"
+#include "common/program/renewal/workload.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 

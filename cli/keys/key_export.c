@@ -4,9 +4,9 @@
  * key that the token's SO has accepted, so these are two commands with different PINs. Main thread.
  */
 #include "cli/client/login.h"
-#include "common/program/command/pin.h"
-#include "cli/keys/keys.h"
 #include "cli/keys/key_transfer.h"
+#include "cli/keys/keys.h"
+#include "common/program/command/pin.h"
 #include "libclient/key_request.h"
 
 #include "common/util/file.h"

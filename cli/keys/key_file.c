@@ -5,8 +5,8 @@
 #include "cli/keys/keys.h"
 
 #include "cli/core/input.h"
-#include "common/program/command/pin.h"
 #include "cli/keys/key_encoding.h"
+#include "common/program/command/pin.h"
 #include "common/program/process.h"
 #include "common/util/log.h"
 #include "common/util/try.h"

@@ -6,6 +6,11 @@
 
 #include "cli/client/key.h"
 
+#define KEY_RESTORE_SUMMARY "Bring back keys or secrets from a backup"
+#define KEY_RESTORE_FLAGS                                                                         \
+    (CLI_TAKES_CLUSTER | CLI_TAKES_TOKEN | CLI_TAKES_CONFIRM | CLI_NEEDS_LOCKS | CLI_TAKES_WAIT | \
+     CLI_IS_PROGRAM)
+
 /* The options of the same names. Strings are borrowed, and NULL if absent; `new_label` is "". */
 struct key_restore_options {
     struct key_selector selector;

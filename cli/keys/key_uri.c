@@ -5,10 +5,10 @@
  */
 #include "cli/client/certificate.h"
 
-#include "common/program/command/pin.h"
 #include "cli/keys/keys.h"
 #include "cli/pki/identity.h"
 #include "common/pkcs11/cryptoki.h"
+#include "common/program/command/pin.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/openssl_cleanup.h"

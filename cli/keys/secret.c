@@ -3,12 +3,12 @@
  * keymoot secret get, list, history and destroy, and what all commands for secrets share. Main
  * thread.
  */
-#include "common/program/client/context.h"
 #include "cli/client/key.h"
-#include "cli/core/out_file.h"
 #include "cli/client/last_use.h"
+#include "cli/core/out_file.h"
 #include "cli/keys/keys.h"
 #include "cli/keys/trash.h"
+#include "common/program/client/context.h"
 
 #include "common/util/file.h"
 #include "common/util/log.h"

@@ -6,8 +6,8 @@
 #include "cli/client/key.h"
 #include "cli/client/last_use.h"
 #include "cli/client/new_token.h"
-#include "common/program/command/pin.h"
 #include "cli/keys/trash.h"
+#include "common/program/command/pin.h"
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/duration.h"

@@ -10,10 +10,10 @@
 #include "cli/pki/admin_key.h"
 
 #include "cli/core/daemon.h"
-#include "common/program/command/pin.h"
 #include "cli/pki/identity.h"
 #include "cli/pki/local_server.h"
 #include "cli/pki/pki.h"
+#include "common/program/command/pin.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/terminal.h"

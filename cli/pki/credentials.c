@@ -10,8 +10,8 @@
 
 #include "cli/pki/identity.h"
 
-#include "common/program/client/server_list.h"
 #include "cli/core/daemon.h"
+#include "common/program/client/server_list.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/try.h"

@@ -6,10 +6,10 @@
  */
 #include "config.h"
 
-#include "common/program/client/server_list.h"
 #include "cli/core/input.h"
 #include "cli/pki/credentials.h"
 #include "cli/pki/invitation.h"
+#include "common/program/client/server_list.h"
 
 #include "common/util/file.h"
 #include "common/util/log.h"

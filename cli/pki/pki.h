@@ -5,6 +5,7 @@
 #pragma once
 
 #include "common/crypto/issuer.h"
+#include "common/program/renewal/pem_file.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/util/secret.h"
 
@@ -15,8 +16,6 @@
 #define PKI_CLIENT_DAYS 365
 #define PKI_PATH_MAX 4096
 #define PKI_TIME_SIZE 32
-#define PKI_SEALED_BLOCK "KEYMOOT SEALED KEY" /* see admin_key.c */
-#define PKI_BEGIN(name) "-----BEGIN " name "-----"
 
 KM_DEFINE_CLEANUP(pki_request_freep, X509_REQ, X509_REQ_free)
 
@@ -31,26 +30,6 @@ struct pki_paths {
 enum km_err pki_paths_init(struct pki_paths *ret, const char *dir, const char *name,
                            struct km_error *error) KM_CHECKED;
 
-/* A file that is read and then replaced, with its content, which may include a private key. */
-struct pki_file {
-    struct km_file_edit edit;
-    uint8_t *data; /* NULL if the file could not be read; ends with a zero byte */
-    size_t len;
-};
-
-/* Fills the zeroed `ret` with km_file_edit_begin, and has its errors. Call pki_file_close
- * afterwards, also after a failure. */
-enum km_err pki_file_open(struct pki_file *ret, const char *path,
-                          struct km_error *error) KM_CHECKED;
-
-/* Replaces the content of an open file, which keeps its owner and mode. After KM_ERR_NOT_FOUND from
- * pki_file_open, creates it with `mode`. Errors: KM_ERR_EXISTS, KM_ERR_IO. */
-enum km_err pki_file_write(const struct pki_file *file, mode_t mode, ProtobufCBinaryData content,
-                           struct km_error *error) KM_CHECKED;
-
-/* Closes the file, and wipes and frees its content. A zeroed struct is fine. */
-void pki_file_close(struct pki_file *file);
-
 /* Creates or replaces a public file with the memory BIO `text`, which it frees. Errors: KM_ERR_IO.
  */
 enum km_err pki_write_text(const char *path, BIO *text, struct km_error *error) KM_CHECKED;
@@ -61,23 +40,6 @@ void pki_ca_cluster(const X509 *cert, char ret[KM_NAME_MAX + 1]);
 /* Reads a PEM private key that only its owner may access. Free it with EVP_PKEY_free. Errors:
  * those of km_tls_key_read. */
 enum km_err pki_read_key(const char *path, EVP_PKEY **ret, struct km_error *error) KM_CHECKED;
-
-/* True if the file `path` is readable, and holds a key that only a passphrase decrypts. */
-bool pki_key_needs_passphrase(const char *path);
-
-/* Returns the first certificate in `len` bytes of PEM text, or NULL. Free it with X509_free. */
-X509 *pki_parse_cert(const void *text, size_t len);
-
-/* Returns the certificates in the PEM text `pem`, which may be NULL, up to the first damaged one.
- * Exits the process if memory runs out. Free the list with pki_certs_freep. */
-STACK_OF(X509) * pki_parse_certs(BIO *pem);
-
-/* For KM_CLEANUP: frees a list, which may be NULL, and its certificates. */
-void pki_certs_freep(STACK_OF(X509) * *certs);
-
-/* Like pki_parse_certs, for a file. Errors: KM_ERR_IO, KM_ERR_CRYPTO (there is none). */
-enum km_err pki_read_certs(const char *path, STACK_OF(X509) * *ret,
-                           struct km_error *error) KM_CHECKED;
 
 /* Checks that a process that trusts the CA file `ca` would now accept `cert` in its role. `others`
  * may contain the intermediate CAs. Returns a memory BIO with the PEM text of `cert` and of those;

@@ -8,8 +8,8 @@
 
 #include "cli/pki/timer_run.h"
 
-#include "common/program/renewal/timer_list.h"
 #include "common/program/process.h"
+#include "common/program/renewal/timer_list.h"
 #include "common/program/values.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"

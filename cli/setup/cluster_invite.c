@@ -3,10 +3,10 @@
  * keymoot cluster invite: writes a server's invitation. It holds the server's certificate, and its
  * TLS key and the master key in sealed form. Neither key is sent to the cluster. Main thread.
  */
-#include "common/program/client/server_list.h"
 #include "cli/core/daemon.h"
 #include "cli/pki/invitation.h"
 #include "cli/setup/setup.h"
+#include "common/program/client/server_list.h"
 
 #include "common/util/array.h"
 #include "common/util/duration.h"

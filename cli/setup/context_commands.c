@@ -2,10 +2,10 @@
  *
  * keymoot context add, use, remove and list. Each prints the resulting list. Main thread.
  */
-#include "common/program/client/context.h"
-
-#include "common/program/command/pin.h"
+#include "cli/core/cli.h"
 #include "cli/pki/pki.h"
+#include "common/program/client/context.h"
+#include "common/program/command/pin.h"
 #include "common/program/renewal/timer_list.h"
 #include "common/util/array.h"
 #include "common/util/file.h"

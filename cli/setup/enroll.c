@@ -10,14 +10,14 @@
 
 #include "cli/pki/invitation.h"
 
+#include "cli/setup/enroll_jwt.h"
+#include "cli/setup/setup.h"
+#include "common/pkcs11/cryptoki.h"
 #include "common/program/client/context.h"
 #include "common/program/client/saved_tokens.h"
 #include "common/program/client/server_list.h"
 #include "common/program/renewal/mirror_update.h"
 #include "common/program/renewal/timer_list.h"
-#include "cli/setup/enroll_jwt.h"
-#include "cli/setup/setup.h"
-#include "common/pkcs11/cryptoki.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/quote.h"

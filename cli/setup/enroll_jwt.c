@@ -8,11 +8,11 @@
 
 #include "cli/setup/enroll_jwt.h"
 
+#include "cli/pki/invitation.h"
+#include "cli/setup/setup.h"
 #include "common/program/client/server_list.h"
 #include "common/program/command/pin.h"
-#include "cli/pki/invitation.h"
 #include "common/program/renewal/workload.h"
-#include "cli/setup/setup.h"
 #include "common/util/conf.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"

@@ -8,8 +8,8 @@
 #include "cli/setup/setup.h"
 
 #include "cli/core/daemon.h"
-#include "common/program/command/pin.h"
 #include "cli/pki/invitation.h"
+#include "common/program/command/pin.h"
 #include "common/program/process.h"
 
 #include "common/util/log.h"

@@ -4,10 +4,10 @@
  * algorithms need all of it in one request, or --prehash. The size of the input never selects that
  * option, because a signature of 64 bytes would then also be valid for a large file. Main thread.
  */
-#include "common/program/command/pin.h"
 #include "cli/envelope/io.h"
 #include "cli/pki/identity.h"
 #include "cli/signing/signing.h"
+#include "common/program/command/pin.h"
 #include "libclient/key_request.h"
 
 #include "common/util/log.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * TLS between the KMIP gateway and its clients. Any thread.
+ * Where the KMIP gateway listens, and TLS between it and its clients. Any thread.
  */
 #pragma once
 
@@ -8,6 +8,14 @@
 #include "common/util/error.h"
 
 #include <openssl/ssl.h>
+
+#define KMIP_PORT "5696" /* assigned by IANA */
+
+struct kmip_settings {
+    const char *certificate_file; /* see kmip_tls_load; it is read again when it changes */
+    const char *address;          /* NULL: KMIP_PORT on all addresses */
+    const char *metrics_address;  /* may be NULL */
+};
 
 /* Reads a PEM file with the gateway's key, its certificate and then that of the clients' CA. The
  * caller frees `*ret`. Errors: KM_ERR_TLS. */

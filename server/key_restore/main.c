@@ -9,17 +9,17 @@
 #include "cli/core/daemon.h"
 #include "cli/keys/key_restore_options.h"
 #include "cli/pki/admin_key.h"
-#include "cli/start/start.h"
+#include "common/program/start/start.h"
 
 #include "common/backup/shares.h"
 #include "common/crypto/cert.h"
+#include "common/object/metadata.h"
+#include "common/seal/secret_source.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/builtin/builtin.h"
-#include "common/seal/secret_source.h"
-#include "common/object/metadata.h"
 #include "server/recovery/backup_object.h"
 #include "server/recovery/contents.h"
 #include "server/recovery/signer.h"
@@ -719,6 +719,10 @@ static enum cli_exit restore(void)
 
 int main(int argc, char **argv)
 {
+    static const struct cli_command command = {"key", "restore", restore, KEY_RESTORE_FLAGS,
+                                               KEY_RESTORE_SUMMARY};
+
     km_tls_key_set_filter(admin_key_filter);
-    cli_program_main("key", restore, argc, argv);
+    cluster_apply_options(&command);
+    cli_program_main(&command, argc, argv);
 }

@@ -74,6 +74,10 @@ def test_certificates_and_keys_from_outside_are_decoded_in_one_place():
         "cli/keys/key_bundle_encrypted.c",
         "cli/keys/key_bundle_parts.c",
         "cli/keys/key_export.c",
+        "common/program/client/context.c",
+        "common/program/renewal/mirror_update.c",
+        "common/program/renewal/pem_file.c",
+        "common/program/renewal/workload.c",
         "common/wire/tls.c",
         "common/wire/tls_key.c",
         "server/backend/pkcs11/ceremony/attest.c",
@@ -119,7 +123,8 @@ def test_each_error_code_and_each_check_of_the_doctor_is_explained():
     page = (SOURCE / "docs/reference/errors.md").read_text()
     header = (SOURCE / "common/program/status.h").read_text()
     statuses = dict(re.findall(r"(CLI_\w+) = (\d+)", header))
-    names = re.findall(r'\[(CLI_\w+)] = "(\w+)"', (SOURCE / "common/program/command/command.c").read_text())
+    source = (SOURCE / "common/program/command/command.c").read_text()
+    names = re.findall(r'\[(CLI_\w+)] = "(\w+)"', source)
     codes = {(code, statuses[name]) for name, code in names}
     checks = re.findall(r'{"([\w-]+)", doctor_', (SOURCE / "cli/doctor/doctor.c").read_text())
 

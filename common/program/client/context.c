@@ -7,7 +7,7 @@
 
 #include "common/program/client/context.h"
 
-#include "cli/core/cli.h"
+#include "common/program/command/file_owner.h"
 #include "common/util/conf.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"

@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include "cli/client/cluster.h"
+#include "common/program/client/connect.h"
 
 #define CONTEXT_NAME_FORMAT "%.31s-%.32s" /* the names of a cluster and of an identity */
 

@@ -6,7 +6,7 @@
  */
 #include "common/program/client/context.h"
 
-#include "cli/client/login.h"
+#include "common/program/client/login.h"
 #include "common/util/log.h"
 
 #include <stdlib.h>

@@ -4,8 +4,8 @@
  */
 #include "common/program/client/saved_tokens.h"
 
-#include "cli/client/cluster.h"
 #include "common/client/token_file.h"
+#include "common/program/client/connect.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
 

@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include "cli/client/cluster.h"
+#include "common/program/client/connect.h"
 
 /* The zone in a line that server_list_update is to complete. */
 #define SERVER_LIST_NO_ZONE "unknown"

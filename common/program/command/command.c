@@ -4,7 +4,7 @@
  * confirmation, reports a failure, and exits with the command's status. Main thread.
  */
 #define CLI_DEFINING_FAIL
-#include "cli/core/cli.h"
+#include "common/program/command/command.h"
 
 #include "common/program/times.h"
 #include "common/util/array.h"

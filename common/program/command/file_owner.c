@@ -2,7 +2,7 @@
  *
  * Tells whether another user may have chosen the content of a file. No state; any thread.
  */
-#include "cli/core/cli.h"
+#include "common/program/command/file_owner.h"
 
 #include <stdlib.h>
 #include <sys/stat.h>

@@ -8,6 +8,7 @@
 
 #include "common/program/command/pin.h"
 
+#include "common/program/command/file_owner.h"
 #include "common/program/invisible.h"
 #include "common/util/conf.h"
 #include "common/util/file.h"

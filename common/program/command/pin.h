@@ -6,7 +6,7 @@
  */
 #pragma once
 
-#include "cli/core/cli.h"
+#include "common/program/command/command.h"
 
 #include "common/util/secret.h"
 

@@ -1,30 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Parses names of identities, encodes their keys and certificates, checks the certificates that the
- * cluster issues, and exchanges a workload's JWT for one. Main thread.
+ * Encodes the keys and certificates of identities, checks the certificates that the cluster
+ * issues, and exchanges a workload's JWT for one. Main thread.
  */
-#include "cli/pki/identity.h"
+#include "common/program/renewal/identity.h"
 
 #include "common/util/log.h"
 #include "common/util/openssl_cleanup.h"
-#include "common/util/sanitize.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
 
 #include <openssl/pem.h>
 #include <stdlib.h>
 #include <string.h>
-
-enum cli_exit identity_parse(const char *who, struct km_identity *ret)
-{
-    if (km_identity_parse_who("cluster" /* any name will do */, who, ret) == KM_OK)
-        return CLI_OK;
-
-    return KM_LOG_FAILURE(CLI_USAGE,
-                          "invalid identity '%s': expected ROLE/NAME, such as client/web-1; a name "
-                          "has " KM_NAME_SYNTAX,
-                          who);
-}
 
 ProtobufCBinaryData identity_public_key(EVP_PKEY *key)
 {

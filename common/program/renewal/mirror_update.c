@@ -8,8 +8,8 @@
 #include "common/program/renewal/mirror_update.h"
 
 #include "common/program/client/server_list.h"
-#include "cli/pki/identity.h"
-#include "cli/pki/pki.h"
+#include "common/program/renewal/identity.h"
+#include "common/program/renewal/pem_file.h"
 #include "common/program/renewal/timer_list.h"
 #include "common/util/file.h"
 #include "common/util/log.h"

@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include "cli/core/cli.h"
+#include "common/program/command/command.h"
 
 #include <limits.h>
 #include <sys/types.h>

@@ -7,15 +7,16 @@
  */
 #include "config.h"
 
-#include "common/client/token_file.h"
 #include "common/program/renewal/workload.h"
 
-#include "cli/client/login.h"
-#include "common/program/command/pin.h"
-#include "cli/pki/identity.h"
-#include "common/program/renewal/mirror_update.h"
-#include "cli/pki/pki.h"
+#include "common/client/token_file.h"
+#include "common/crypto/issuer.h"
 #include "common/policy/workload.h"
+#include "common/program/client/login.h"
+#include "common/program/command/pin.h"
+#include "common/program/renewal/identity.h"
+#include "common/program/renewal/mirror_update.h"
+#include "common/program/renewal/pem_file.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/conf.h"

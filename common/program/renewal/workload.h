@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include "cli/client/cluster.h"
+#include "common/program/client/connect.h"
 
 /* Checks that `path` and its directory, where they exist, belong to the caller or root, and that
  * the file is not world-writable. Logs nothing. Errors: KM_ERR_DENIED. */

@@ -4,7 +4,6 @@
  */
 #include "common/program/start/agent_options.h"
 
-#include "cli/core/cli.h"
 #include "common/util/log.h"
 
 #define DEFAULT_ADDRESS "127.0.0.1:8200"
@@ -57,9 +56,4 @@ enum cli_exit agent_parse_options(struct agent_options *ret)
         ret->address = DEFAULT_ADDRESS;
 
     return CLI_OK;
-}
-
-enum cli_exit cli_agent(void)
-{
-    return agent_parse_options(&(struct agent_options){0});
 }

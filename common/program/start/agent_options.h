@@ -4,9 +4,14 @@
  */
 #pragma once
 
-#include "agent/kmip/listener.h"
-#include "common/util/options.h"
-#include "common/program/status.h"
+#include "common/net/kmip_tls.h"
+#include "common/program/command/command.h"
+
+/* For its struct cli_command. */
+#define AGENT_FLAGS                                                             \
+    (CLI_TAKES_CLUSTER | CLI_TAKES_TOKEN | CLI_TAKES_PIN | CLI_ONLY_USES_KEYS | \
+     CLI_IS_FOR_MACHINE | CLI_IS_THREADED | CLI_IS_PROGRAM)
+#define AGENT_SUMMARY "Serve keys and secrets over Vault's API, or to Kubernetes"
 
 struct agent_options {
     const char *address; /* NULL: Vault's API is off */

@@ -4,7 +4,6 @@
  */
 #include "common/program/start/console_options.h"
 
-#include "cli/core/cli.h"
 #include "common/program/process.h"
 
 #define DEFAULT_ADDRESS "127.0.0.1:0"
@@ -32,10 +31,4 @@ void console_parse_options(struct console_options *ret)
               "The command prints an address with a random access token, and runs until SIGTERM or "
               "SIGINT.",
               "--context prod-auditor");
-}
-
-enum cli_exit cli_console(void)
-{
-    console_parse_options(&(struct console_options){0});
-    return CLI_OK;
 }

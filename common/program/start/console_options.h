@@ -4,6 +4,12 @@
  */
 #pragma once
 
+#include "common/program/command/command.h"
+
+/* For its struct cli_command. */
+#define CONSOLE_FLAGS (CLI_TAKES_CLUSTER | CLI_IS_PROGRAM)
+#define CONSOLE_SUMMARY "Serve a read-only web page of the cluster's state"
+
 struct console_options {
     const char *address;
     const char *chart_path;

@@ -8,13 +8,11 @@
 #include "common/program/client/context.h"
 #include "common/program/command/pin.h"
 #include "common/program/renewal/workload.h"
-#include "cli/core/flags.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 
 #include <locale.h>
 #include <openssl/crypto.h>
-#include <string.h>
 #include <sys/prctl.h>
 
 #define SECURE_HEAP (64 * 1024) /* OpenSSL's locked memory for private keys */
@@ -47,14 +45,15 @@ static void apply_defaults(const struct km_option *own)
 {
     const unsigned flags = cli_invocation.command->flags;
 
-    if (!(flags & CLUSTER))
+    if (!(flags & CLI_TAKES_CLUSTER))
         return;
 
     context_default_config();
 
     /* Finding the default token takes a request, so a workload gets its certificate first. */
     if (flags & CLI_TAKES_PIN) {
-        enum cli_exit code = workload_prepare(flags & RENEW, flags & MACHINE /* waits */);
+        enum cli_exit code =
+            workload_prepare(flags & CLI_RENEWS_FIRST, flags & CLI_IS_FOR_MACHINE /* waits */);
         if (code != CLI_OK)
             context_give_up(code);
     }
@@ -67,7 +66,7 @@ enum cli_exit cli_run_command(const struct cli_command *command, int n, char **w
     int n_skipped = command->name[0] != '\0' ? 1 : 0; /* argv begins with the command's last word */
 
     /* A container cannot raise its limit on locked memory. */
-    if (!(command->flags & LOCKED))
+    if (!(command->flags & CLI_NEEDS_LOCKS))
         km_secret_allow_unlocked();
 
     cli_invocation.command = command;
@@ -96,20 +95,8 @@ enum cli_exit cli_run_with_secure_heap(const struct cli_command *command, int n,
     return cli_run_command(command, n, words);
 }
 
-void cli_program_main(const char *group, enum cli_exit (*run)(void), int argc, char **argv)
+void cli_program_main(const struct cli_command *command, int argc, char **argv)
 {
-    /* This table has no handlers. Naming them would link all commands into every program. */
-    static struct cli_command commands[] = {
-#define COMMAND(group, name, run, flags, summary) {group, name, NULL, flags, summary},
-#include "cli/core/commands.def"
-#undef COMMAND
-    };
-    struct cli_command *command = commands;
-
-    while (strcmp(command->group, group) != 0 || !(command->flags & PROGRAM))
-        command++;
-    command->run = run;
-
     cli_exit_on_failure(cli_start());
     cli_exit(cli_run_with_secure_heap(command, argc, argv));
 }

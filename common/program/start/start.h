@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include "cli/core/cli.h"
+#include "common/program/command/command.h"
 
 /* Prepares the standard streams, the log and OpenSSL. Call it first. */
 enum cli_exit cli_start(void);
@@ -16,7 +16,5 @@ enum cli_exit cli_run_command(const struct cli_command *command, int n, char **w
 /* As cli_run_command, after giving OpenSSL locked memory for private keys. */
 enum cli_exit cli_run_with_secure_heap(const struct cli_command *command, int n, char **words);
 
-/* The main function of the program for the PROGRAM row of `group` in commands.def. `run` takes the
- * place of the row's function. */
-_Noreturn void cli_program_main(const char *group, enum cli_exit (*run)(void), int argc,
-                                char **argv);
+/* The main function of a program that has only `command`. */
+_Noreturn void cli_program_main(const struct cli_command *command, int argc, char **argv);
