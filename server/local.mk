@@ -412,6 +412,8 @@ server_only_sources = \
 	server/service/service.h \
 	server/service/state/alert_queue.c \
 	server/service/state/alert_queue.h \
+	server/service/state/findings.c \
+	server/service/state/findings.h \
 	server/service/state/issuer_keys.c \
 	server/service/state/issuer_keys.h \
 	server/service/state/master_keys.c \
@@ -428,9 +430,7 @@ server_only_sources = \
 	server/service/state/use_times.c \
 	server/service/state/use_times.h \
 	server/service/state/slowness.c \
-	server/service/state/slowness.h \
-	server/service/state/warnings.c \
-	server/service/state/warnings.h
+	server/service/state/slowness.h
 endif
 
 # `key restore` links parts of the rest, which must not need the libraries of the server.

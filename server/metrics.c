@@ -19,7 +19,7 @@
 #include "server/service/call/statistics.h"
 #include "server/service/state/alert_queue.h"
 #include "server/service/state/state.h"
-#include "server/service/state/warnings.h"
+#include "server/service/state/findings.h"
 #include "server/store/store_alerts.h"
 #include "server/store/store_approval.h"
 #include "server/store/store_identity.h"

@@ -29,7 +29,7 @@
 #include "server/raft/platform_uv.h"
 #include "server/recovery/data_dir.h"
 #include "server/service/call/caller.h"
-#include "server/service/state/warnings.h"
+#include "server/service/state/findings.h"
 #include "server/util/thread.h"
 
 #include <stdatomic.h>

@@ -13,7 +13,7 @@
 #include "server/service/ops/cluster/backup.h"
 #include "server/service/state/master_keys.h"
 #include "server/service/state/usage.h"
-#include "server/service/state/warnings.h"
+#include "server/service/state/findings.h"
 
 #include <limits.h>
 #include <sys/param.h>

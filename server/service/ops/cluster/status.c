@@ -14,7 +14,7 @@
 #include "config.h"
 #include "server/service/call/statistics.h"
 #include "server/service/ops/operations.h"
-#include "server/service/state/warnings.h"
+#include "server/service/state/findings.h"
 #include "server/store/store_alerts.h"
 #include "server/store/store_review.h"
 #include "server/util/rate_counters.h"

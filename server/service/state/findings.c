@@ -3,7 +3,7 @@
  * Finds the warnings from the replicated state and the server's certificates. Servers word the same
  * finding alike, so that a command can show it once. Any thread.
  */
-#include "server/service/state/warnings.h"
+#include "server/service/state/findings.h"
 
 #include "common/policy/check.h"
 #include "common/util/clock.h"
