@@ -76,7 +76,10 @@ cli_libkmcli_a_SOURCES = \
 	cli/cluster/caller_status.c \
 	cli/cluster/custodian.c \
 	cli/cluster/custodian.h \
+	cli/cluster/findings.c \
+	cli/cluster/findings.h \
 	cli/cluster/health.c \
+	cli/cluster/health.h \
 	cli/cluster/hsm_adopt.c \
 	cli/cluster/hsm_objects.c \
 	cli/cluster/hsm_objects.h \
@@ -114,6 +117,7 @@ cli_libkmcli_a_SOURCES = \
 	cli/doctor/disk.c \
 	cli/doctor/doctor.c \
 	cli/doctor/doctor.h \
+	cli/doctor/findings.c \
 	cli/doctor/kmip.c \
 	cli/doctor/probe.c \
 	cli/doctor/renewal.c \

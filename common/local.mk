@@ -87,6 +87,9 @@ common_libkmtools_la_SOURCES = \
 	common/crypto/invitation.h \
 	common/crypto/issuer.c \
 	common/crypto/issuer.h \
+	common/health/rules.c \
+	common/health/rules.def \
+	common/health/rules.h \
 	common/net/admission.c \
 	common/net/admission.h \
 	common/net/http.c \

@@ -45,7 +45,7 @@ static const struct source_row {
     [STATUS] = {"status", {"cluster", "status", "--json"}, 3, 3, 120, 0},
     [METRICS] = {"metrics",
                  {"cluster", "metrics", "--json", "keymoot_time_seconds", "keymoot_requests_total",
-                  "keymoot_request_duration_seconds", "keymoot_pin_lockouts"},
+                  "keymoot_request_duration_seconds"},
                  3,
                  3,
                  120,

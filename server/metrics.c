@@ -147,30 +147,21 @@ static void collect_hsm(const struct km_metrics *metrics, struct km_samples *out
                        "Restarts of the process that runs the HSM's library", status.restarts);
 }
 
-static void count_lockout(void *arg, const char *identity, uint64_t user_type, uint32_t failed)
-{
-    (void)identity, (void)user_type;
-    *(uint64_t *)arg += failed >= KM_PIN_TRIES;
-}
-
 static void collect_tokens(const struct km_metrics *metrics, struct km_samples *out)
 {
     struct km_token *tokens = NULL;
     size_t n_tokens = 0;
     uint64_t n_objects = 0;
-    uint64_t n_lockouts = 0;
 
     out->has_failed |= km_store_tokens(metrics->store, &tokens, &n_tokens) != KM_OK;
     for (size_t i = 0; i < n_tokens; i++)
         n_objects += tokens[i].objects;
     free(tokens);
 
-    km_store_each_pin_failures(metrics->store, NULL /* all tokens */, count_lockout, &n_lockouts);
-
     km_samples_gauge(out, "tokens", "Tokens in the cluster", (double)n_tokens);
     km_samples_gauge(out, "objects", "Keys and other objects in all tokens", (double)n_objects);
     km_samples_gauge(out, "pin_lockouts", "Pairs of a PIN and an identity for which it is locked",
-                     (double)n_lockouts);
+                     (double)km_service_count_pin_lockouts(metrics->service));
     km_samples_gauge(out, "key_certificate_expiry_timestamp_seconds",
                      "When the first certificate of a current key expires, as a Unix time, or 0",
                      (double)km_service_key_certificates(metrics->service).first_end_s);
@@ -449,15 +440,49 @@ static void collect_issuers(const struct km_metrics *metrics, struct km_samples 
     km_service_collect_issuers(metrics->service, out);
 }
 
-static void collect_warnings(const struct km_metrics *metrics, struct km_samples *out)
-{
-    struct km_warning warnings[KM_WARNING_TOPICS];
+/* --- findings --- */
 
-    km_service_warnings(metrics->service, warnings);
+struct finding_survey {
+    struct km_samples *out;
+    bool is_found[KM_HEALTH_RULES];
+};
+
+static void add_finding_sample(struct km_samples *out, enum km_health_id id, const char *member,
+                               double value)
+{
+    const char *topic = km_health_rules[id].topic;
+    const char *severity = km_severity_name(km_health_rules[id].severity);
+
+    if (member)
+        km_samples_add(out, KM_LABELS("topic", topic, "severity", severity, "member", member),
+                       value);
+    else
+        km_samples_add(out, KM_LABELS("topic", topic, "severity", severity), value);
+}
+
+static void collect_finding(void *arg, const struct km_finding *finding)
+{
+    struct finding_survey *survey = arg;
+
+    if (finding->member || !survey->is_found[finding->id])
+        add_finding_sample(survey->out, finding->id, finding->member, 1);
+    survey->is_found[finding->id] = true;
+}
+
+static void collect_findings(const struct km_metrics *metrics, struct km_samples *out)
+{
+    struct finding_survey survey = {.out = out};
+
+    km_samples_begin(out, "finding", "gauge", "1 if this server reports such a finding");
+    km_service_find(metrics->service, &(struct km_findings){collect_finding, &survey});
+    for (enum km_health_id id = 0; id < KM_HEALTH_RULES; id++)
+        if (!survey.is_found[id] && !km_health_rules[id].is_observed)
+            add_finding_sample(out, id, NULL /* member */, 0);
+
     km_samples_begin(out, "warning", "gauge", "1 if `keymoot cluster status` warns of the topic");
-    for (size_t i = 0; i < KM_WARNING_TOPICS; i++)
-        km_samples_add(out, KM_LABELS("topic", warnings[i].topic),
-                       warnings[i].message.reason[0] != '\0');
+    for (enum km_health_id id = 0; id < KM_HEALTH_RULES; id++)
+        if (km_health_rules[id].is_in_warnings)
+            km_samples_add(out, KM_LABELS("topic", km_health_rules[id].topic), survey.is_found[id]);
 }
 
 void km_metrics_collect(void *metrics, struct km_samples *samples)
@@ -475,7 +500,7 @@ void km_metrics_collect(void *metrics, struct km_samples *samples)
     collect_audit(metrics, samples);
     collect_connections(metrics, samples);
     collect_alerts(metrics, samples);
-    collect_warnings(metrics, samples);
+    collect_findings(metrics, samples);
 }
 
 /* --- pages --- */

@@ -1,33 +1,102 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The health rules that need the status of the whole cluster: its quorum, what would still work
- * after the loss of any one zone, and its backup. `doctor` and the console show the results. What a
- * server can judge alone is in server/service/state/warnings.c. Any thread.
+ * Judges the cluster from the leader's view and from what each server says about itself.
  */
-#include "cli/cluster/status.h"
+#include "cli/cluster/health.h"
 
-#include "common/util/quote.h"
-#include "common/util/sanitize.h"
-#include "common/wire/hsm_count.h"
+#include "common/wire/timers.h"
 
 #include <inttypes.h>
 #include <string.h>
 #include <sys/param.h>
 
-/* A test compares these limits with those in contrib/prometheus/keymoot.rules.yml. */
-#define HOUR_S 3600
-#define BACKUP_AGE_MAX_S (7 * 24 * HOUR_S)
-#define BACKUP_AGE_WITH_NEW_KEYS_MAX_S (36 * HOUR_S) /* a daily backup was missed */
+#define ELECTION_ROUND_TRIPS 5 /* in the recommended election timeout */
+#define ELECTION_STEP_MS 300   /* for its multiples, the recommended lease is whole seconds */
 
-/* Takes `message`. `remedy` may be NULL. */
-static void add(json_t *results, const char *check, const char *status, json_t *message,
-                const char *remedy)
+/* --- servers --- */
+
+const Kmw__ClusterStatusReply *cluster_own_status(const struct cluster_report *report, size_t i)
 {
-    json_t *result = json_pack("{s:s, s:s, s:o, s:s?}", "check", check, "status", status, "message",
-                               message, "remedy", remedy);
-
-    km_check_allocation(json_array_append_new(results, result) == 0);
+    return report->replies[i] ? report->replies[i]->cluster_status : NULL;
 }
+
+static const char *absence_reason(const Kmw__Server *server)
+{
+    return server->problem[0] != '\0' ? server->problem : "no contact";
+}
+
+const char *cluster_problem_of(const struct cluster_report *report, size_t i)
+{
+    const Kmw__Server *server = report->status->servers[i];
+    const Kmw__ClusterStatusReply *own = cluster_own_status(report, i);
+
+    if (!server->is_up)
+        return absence_reason(server);
+    return own ? own->problem : "no answer at its client address";
+}
+
+bool cluster_admits_any_key(const Kmw__Server *server)
+{
+    return !server->is_bound && server->first_key.len == 0;
+}
+
+/* A server that answers reports itself why it does not serve. */
+static void check_server(const struct cluster_report *report, size_t i,
+                         const struct km_findings *findings)
+{
+    const Kmw__Server *server = report->status->servers[i];
+
+    if (!server->is_up)
+        km_health_report(findings, KM_HEALTH_SERVER_DOWN, "server %s in zone %s is down: %s",
+                         server->name, server->zone, cluster_problem_of(report, i));
+    else if (!cluster_own_status(report, i))
+        km_health_report_not_serving(findings, server->name, cluster_problem_of(report, i));
+
+    if (!server->is_up && cluster_admits_any_key(server)) /* one that is up is about to be bound */
+        km_health_report(findings, KM_HEALTH_NEVER_CONNECTED,
+                         "server %s has never connected, so any certificate with its name can "
+                         "take its place",
+                         server->name);
+}
+
+/* Reports the links from server `from` that are down although both of their servers answer. */
+static void check_links(const struct cluster_report *report, size_t from,
+                        const struct km_findings *findings)
+{
+    const Kmw__ClusterStatusReply *status = report->status;
+    const Kmw__ClusterStatusReply *own = cluster_own_status(report, from);
+    const char *name = status->servers[from]->name;
+    char remedy[KM_ERROR_REASON_MAX];
+
+    for (size_t to = 0; own && to < status->n_servers; to++) {
+        const Kmw__Server *peer = cluster_find(own, status->servers[to]->id);
+
+        if (!peer || peer->is_up || !cluster_own_status(report, to))
+            continue;
+
+        snprintf(remedy, sizeof(remedy),
+                 "allow TCP from server %s to %s, and read the logs of both", name,
+                 peer->peer_address);
+        km_health_report_with(findings, KM_HEALTH_LINK, remedy,
+                              "server %s has no contact with server %s%s%s", name, peer->name,
+                              peer->problem[0] ? ": " : "", peer->problem);
+    }
+}
+
+static void check_removal(const Kmw__Server *removed, const struct km_findings *findings)
+{
+    char remedy[KM_ERROR_REASON_MAX];
+
+    if (removed->tls_keys.len == 0 || removed->has_notice)
+        return;
+
+    snprintf(remedy, sizeof(remedy), "repeat `keymoot cluster remove --id %" PRIu64 "`",
+             removed->id);
+    km_health_report_with(findings, KM_HEALTH_REMOVAL, remedy,
+                          "applications still accept the removed server %s", removed->name);
+}
+
+/* --- the quorum and the zones --- */
 
 /* What works outside one zone. */
 struct survivors {
@@ -68,32 +137,33 @@ static size_t quorum_of(const struct survivors *survivors)
     return survivors->n_voters / 2 + 1;
 }
 
-static void check_zone(json_t *results, const struct cluster_report *report, const char *zone,
-                       bool are_voters_down)
+static void check_zone(const struct cluster_report *report, const char *zone, bool are_voters_down,
+                       const struct km_findings *findings)
 {
     struct survivors left = count_survivors(report, zone);
 
-    if (left.n_voters_up < quorum_of(&left)) {
-        add(results, "zones", "warning",
-            json_sprintf("without zone %s there is no quorum: %zu of %zu voters would be up", zone,
-                         left.n_voters_up, left.n_voters),
-            are_voters_down ? "start the voters that are down; replace a lost one with "
-                              "`keymoot cluster remove`, `invite` and `join`"
-                            : "spread the voters evenly over three or more zones, with "
-                              "`keymoot cluster invite`, `promote` and `demote`");
-    }
+    if (left.n_voters_up < quorum_of(&left))
+        km_health_report_with(findings, KM_HEALTH_ZONE_LOSS,
+                              are_voters_down
+                                  ? "start the voters that are down; replace a lost one with "
+                                    "`keymoot cluster remove`, `invite` and `join`"
+                                  : "spread the voters evenly over three or more zones, with "
+                                    "`keymoot cluster invite`, `promote` and `demote`",
+                              "without zone %s there is no quorum: %zu of %zu voters would be up",
+                              zone, left.n_voters_up, left.n_voters);
 
-    if (left.min_hsms > 0 && left.hsms.n == 0) {
-        add(results, "zones", "warning",
-            json_sprintf("without zone %s no HSM works, so keys in HSMs could not be used", zone),
-            "repair an HSM in another zone, or add one with `keymoot hsm join`");
-    } else if (left.hsms.n < left.min_hsms) {
-        add(results, "zones", "warning",
-            json_sprintf("without zone %s no key could be created in an HSM: min_hsms is %u, and "
-                         "remaining HSMs: %u",
-                         zone, left.min_hsms, left.hsms.n),
-            "repair or add an HSM in another zone, or " CLUSTER_MIN_HSMS_ADVICE);
-    }
+    if (left.min_hsms > 0 && left.hsms.n == 0)
+        km_health_report_with(findings, KM_HEALTH_ZONE_LOSS,
+                              "repair an HSM in another zone, or add one with `keymoot hsm join`",
+                              "without zone %s no HSM works, so keys in HSMs could not be used",
+                              zone);
+    else if (left.hsms.n < left.min_hsms)
+        km_health_report_with(
+            findings, KM_HEALTH_ZONE_LOSS,
+            "repair or add an HSM in another zone, or " KM_MIN_HSMS_ADVICE,
+            "without zone %s no key could be created in an HSM: min_hsms is %u, and "
+            "remaining HSMs: %u",
+            zone, left.min_hsms, left.hsms.n);
 }
 
 bool cluster_is_first_in_zone(const Kmw__ClusterStatusReply *status, size_t i)
@@ -104,102 +174,149 @@ bool cluster_is_first_in_zone(const Kmw__ClusterStatusReply *status, size_t i)
     return true;
 }
 
-static void check_zones(json_t *results, const struct cluster_report *report)
+static void check_quorum(const struct cluster_report *report, const struct km_findings *findings)
 {
     const Kmw__ClusterStatusReply *status = report->status;
-    const size_t n_before = json_array_size(results);
     struct survivors now = count_survivors(report, NULL);
 
     if (now.n_voters == 0) {
-        add(results, "zones", "error",
-            json_string("the voters are unknown, because no server that answers has a lease"),
-            "wait if the servers have just started; otherwise start those that are down");
+        km_health_report(findings, KM_HEALTH_LEADER,
+                         "the voters are unknown, because no server that answers has a lease");
         return;
     }
 
     if (now.n_voters_up < quorum_of(&now)) {
-        add(results, "zones", "error",
-            json_sprintf("the quorum is lost: %zu of %zu voters are up", now.n_voters_up,
-                         now.n_voters),
-            "start the voters that are down; if they are lost for good, see "
-            "`keymoot recover` in docs/guides/restore.md");
+        km_health_report(findings, KM_HEALTH_QUORUM,
+                         "the quorum is lost: %zu of %zu voters are up, so changes fail, and keys "
+                         "work only until the lease expires",
+                         now.n_voters_up, now.n_voters);
         return;
     }
+
+    if (status->leader == 0 || !status->lease_valid)
+        km_health_report(findings, KM_HEALTH_LEADER,
+                         "no server has confirmed a leader, so this report may be out of date");
 
     for (size_t i = 0; i < status->n_servers; i++)
         if (cluster_is_first_in_zone(status, i))
-            check_zone(results, report, status->servers[i]->zone, now.n_voters_up < now.n_voters);
-
-    if (json_array_size(results) == n_before)
-        add(results, "zones", "ok",
-            json_sprintf("the cluster keeps its quorum%s without any one zone",
-                         now.min_hsms > 0 ? " and enough HSMs" : ""),
-            NULL);
+            check_zone(report, status->servers[i]->zone, now.n_voters_up < now.n_voters, findings);
 }
 
-bool cluster_is_backup_topic(const char *topic)
+/* --- HSMs --- */
+
+void cluster_hsms_add(struct cluster_hsms *working, const char *server, const Kmw__HsmStatus *hsm)
 {
-    return strcmp(topic, "backup") == 0 || strcmp(topic, "spare-hsm") == 0 ||
-           strcmp(topic, "vendor-backup") == 0;
+    if (!cluster_is_hsm_working(hsm))
+        return;
+
+    km_hsm_count_add_server(&working->hsms, server, hsm);
+    working->n_servers++;
+    working->min_hsms = MAX(working->min_hsms, hsm->min_hsms);
+    working->n_needed = MAX(working->n_needed, km_hsms_needed(hsm));
+    working->replicates |= hsm->replicates;
 }
 
-static void check_backup(json_t *results, const Kmw__ClusterStatusReply *status,
-                         const char *operator_config)
+const char *cluster_hsms_remark(const struct cluster_hsms *working)
 {
-    const size_t n_before = json_array_size(results);
-    uint64_t n_keys = status->keys_since_backup;
-    uint64_t age_s = cluster_backup_age_s(status);
-    uint64_t age_max_s = n_keys > 0 ? BACKUP_AGE_WITH_NEW_KEYS_MAX_S : BACKUP_AGE_MAX_S;
-    struct km_error remedy = {0};
-    bool is_needed;
-    json_t *message;
-
-    if (!status->lease_valid) {
-        add(results, "backup", "skipped",
-            json_string("the last backup is unknown, because no server that answers has a lease"),
-            NULL);
-        return;
-    }
-
-    /* Give the servers' remedy, because another backup of the same kind would not help. */
-    for (size_t i = 0; i < status->n_warnings; i++) {
-        const Kmw__Warning *warning = status->warnings[i];
-
-        if (cluster_is_backup_topic(warning->topic))
-            add(results, "backup", "warning", json_string(warning->message), warning->remedy);
-    }
-    if (json_array_size(results) > n_before)
-        return;
-
-    if (status->backup_index == 0) {
-        is_needed = n_keys > 0;
-        message = json_sprintf("there is no backup yet; keys without a backup: %" PRIu64, n_keys);
-    } else {
-        is_needed = age_s > age_max_s;
-        message = json_sprintf("the last backup is %" PRIu64 " h old; newer keys: %" PRIu64,
-                               age_s / HOUR_S, n_keys);
-    }
-
-    if (!is_needed) {
-        add(results, "backup", "ok", message, NULL);
-        return;
-    }
-
-    km_error_set(
-        &remedy,
-        "run `systemctl start keymoot-backup` where the timer is set up "
-        "(docs/guides/back-up.md), or on a server `keymoot backup create --out FILE --quorum 2 "
-        "--custodians CERTIFICATES --config %s`",
-        KM_SHELL_WORD(operator_config));
-    km_sanitize_text(remedy.reason);
-    add(results, "backup", "warning", message, remedy.reason);
+    return working->hsms.n < working->n_servers ? " (servers that share a partition count once)"
+                                                : "";
 }
 
-json_t *cluster_health(const struct cluster_report *report, const char *operator_config)
+void cluster_check_hsms(const struct cluster_hsms *working, const struct km_findings *findings)
 {
-    json_t *results = json_array();
+    unsigned n = working->hsms.n;
+    const char *remedy = n < working->n_servers ? KM_SHARING_REMEDY : NULL;
 
-    check_zones(results, report);
-    check_backup(results, report->status, operator_config);
-    return results;
+    if (n < working->n_needed)
+        km_health_report_with(
+            findings, KM_HEALTH_TOO_FEW_HSMS, remedy,
+            "no key can be created in an HSM: min_hsms is %u, and working HSMs: %u%s",
+            working->min_hsms, n, cluster_hsms_remark(working));
+    else if (n < working->min_hsms && !working->replicates)
+        km_health_report_with(
+            findings, KM_HEALTH_FEWER_HSMS, remedy,
+            "new keys are in fewer HSMs than min_hsms, which is %u: the cluster has %u%s",
+            working->min_hsms, n, cluster_hsms_remark(working));
+}
+
+/* --- round trips --- */
+
+double cluster_round_trip_ms(const struct cluster_report *report, size_t from, size_t to)
+{
+    const Kmw__ClusterStatusReply *own = cluster_own_status(report, from);
+    const Kmw__Server *peer = own ? cluster_find(own, report->status->servers[to]->id) : NULL;
+
+    return peer ? peer->round_trip_us / 1000.0 : 0;
+}
+
+unsigned cluster_longest_round_trip_ms(const struct cluster_report *report)
+{
+    const Kmw__ClusterStatusReply *status = report->status;
+    unsigned longest_ms = 0;
+
+    for (size_t from = 0; from < status->n_servers; from++)
+        for (size_t to = 0; to < status->n_servers; to++)
+            longest_ms = MAX(longest_ms, (unsigned)cluster_round_trip_ms(report, from, to));
+
+    return longest_ms;
+}
+
+bool cluster_timers_are_too_short(const struct cluster_report *report, struct km_error *remedy)
+{
+    const Kmw__ClusterSettings *settings = report->status->settings;
+    unsigned longest_ms = cluster_longest_round_trip_ms(report);
+
+    if (!settings || longest_ms * km_health_rules[KM_HEALTH_TIMERS].limit <= settings->election_ms)
+        return false;
+
+    unsigned election_ms =
+        MIN(roundup(longest_ms * ELECTION_ROUND_TRIPS, ELECTION_STEP_MS), KM_ELECTION_MAX_MS);
+    unsigned lease_ms = MAX(km_recommended_lease_ms(election_ms), settings->lease_ms);
+
+    km_error_set(remedy, "keymoot cluster set --election-timeout %ums --lease %ums", election_ms,
+                 lease_ms);
+    return true;
+}
+
+static void check_timers(const struct cluster_report *report, const struct km_findings *findings)
+{
+    struct km_error command = {0};
+    char remedy[2 * KM_ERROR_REASON_MAX];
+
+    if (!cluster_timers_are_too_short(report, &command))
+        return;
+
+    snprintf(remedy, sizeof(remedy), "run `%s`", command.reason);
+    km_health_report_with(findings, KM_HEALTH_TIMERS, remedy,
+                          "the round trips are too long for the election timeout of %u ms, so "
+                          "elections may fail: the longest takes %u ms",
+                          report->status->settings->election_ms,
+                          cluster_longest_round_trip_ms(report));
+}
+
+/* --- all rules --- */
+
+void cluster_observe(const struct cluster_report *report, const struct km_findings *findings)
+{
+    const Kmw__ClusterStatusReply *status = report->status;
+    struct cluster_hsms working = {0};
+
+    check_quorum(report, findings);
+    for (size_t i = 0; i < status->n_servers; i++) {
+        const Kmw__ClusterStatusReply *own = cluster_own_status(report, i);
+
+        check_server(report, i, findings);
+        check_links(report, i, findings);
+        cluster_hsms_add(&working, status->servers[i]->name, own ? own->hsm : NULL);
+    }
+
+    for (size_t i = 0; i < status->n_removed; i++)
+        check_removal(status->removed[i], findings);
+
+    cluster_check_hsms(&working, findings);
+    check_timers(report, findings);
+    if (status->lease_valid && cluster_common_level(status) > status->feature_level)
+        km_health_report(findings, KM_HEALTH_UPGRADE,
+                         "all servers support feature level %u, but %u is in use",
+                         cluster_common_level(status), status->feature_level);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot cluster status: prints the leader's view of the cluster, and what each server reports
- * about its own health, HSM and round trips.
+ * about its own health, HSM and round trips, and then the findings.
  *
  * A server without a lease may lack any part of the log, and after a restart it applies none until
  * there is a leader. So what it has found is shown as possibly stale, and what it has not found is
@@ -9,23 +9,17 @@
  */
 #include "cli/cluster/status.h"
 
+#include "cli/cluster/findings.h"
 #include "common/util/clock.h"
 #include "common/util/duration.h"
 #include "common/util/hex.h"
-#include "common/wire/timers.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
-/* The election timeout, in round trips: the least that causes no warning, and the recommended. */
-#define ELECTION_ROUND_TRIPS_MIN 4
-#define ELECTION_ROUND_TRIPS 5
-#define ELECTION_STEP_MS 300 /* for its multiples, the recommended lease is whole seconds */
-
-#define WARNINGS_MAX 32 /* from one server */
-
+#define FINDING_INDENT 2
 #define STALE_NOTE " (may be out of date)"
 
 static const struct cli_column columns[] = {
@@ -50,27 +44,6 @@ static const struct cli_column columns[] = {
     {NULL, "hsm_reason"},
     {0},
 };
-
-const Kmw__ClusterStatusReply *cluster_own_status(const struct cluster_report *report, size_t i)
-{
-    return report->replies[i] ? report->replies[i]->cluster_status : NULL;
-}
-
-static const char *absence_reason(const Kmw__Server *server)
-{
-    return server->problem[0] != '\0' ? server->problem : "no contact";
-}
-
-/* Returns why server `i` does not serve, or an empty string. */
-static const char *problem_of(const struct cluster_report *report, size_t i)
-{
-    const Kmw__Server *server = report->status->servers[i];
-    const Kmw__ClusterStatusReply *own = cluster_own_status(report, i);
-
-    if (!server->is_up)
-        return absence_reason(server);
-    return own ? own->problem : "no answer at its client address";
-}
 
 static void add_hsm(struct cli_table *table, const Kmw__ClusterStatusReply *own)
 {
@@ -103,11 +76,6 @@ static void add_level(struct cli_table *table, const Kmw__Server *server)
         cli_table_number(table, server->feature_level);
 }
 
-static bool admits_any_key(const Kmw__Server *server)
-{
-    return !server->is_bound && server->first_key.len == 0;
-}
-
 /* Adds the fingerprint of the TLS key that the server uses or must use, if there is one. */
 static void add_key(struct cli_table *table, const Kmw__Server *server)
 {
@@ -123,7 +91,7 @@ static void add_row(struct cli_table *table, const struct cluster_report *report
 {
     const Kmw__Server *server = report->status->servers[i];
     const Kmw__ClusterStatusReply *own = cluster_own_status(report, i);
-    const char *problem = problem_of(report, i);
+    const char *problem = cluster_problem_of(report, i);
 
     cli_table_number(table, server->id);
     cli_table_cell(table, "%s", server->name);
@@ -143,34 +111,8 @@ static void add_row(struct cli_table *table, const struct cluster_report *report
     cli_table_cell(table, "%s", problem);
     cli_table_cell(table, "%s", own ? own->master_key_warning : "");
     add_key(table, server);
-    cli_table_bool(table, admits_any_key(server));
+    cli_table_bool(table, cluster_admits_any_key(server));
     cli_table_cell(table, "%s", own && own->hsm ? own->hsm->reason : "");
-}
-
-/* Prints the explanations that would make the table too wide. Returns true if there was one. */
-static bool print_reasons(const struct cluster_report *report, size_t i)
-{
-    const Kmw__Server *server = report->status->servers[i];
-    const Kmw__ClusterStatusReply *own = cluster_own_status(report, i);
-    const char *problem = problem_of(report, i);
-    int len = 0;
-
-    if (server->is_up && problem[0] != '\0')
-        len += km_print(stdout, "not serving: %s: %s\n", server->name, problem);
-    if (!server->is_up && admits_any_key(server)) /* one that is up is about to be bound */
-        len += km_print(stdout,
-                        "warning: %s: it has never connected, so any certificate with its name can "
-                        "take its place; start it or remove it\n",
-                        server->name);
-    if (own && own->hsm && own->hsm->reason[0] != '\0')
-        len += km_print(stdout, "HSM of %s: %s: %s\n", server->name, own->hsm->state,
-                        own->hsm->reason);
-    if (own && own->master_key_warning[0] != '\0')
-        len += km_print(stdout, "warning: %s: %s\n", server->name, own->master_key_warning);
-    for (size_t j = 0; own && own->audit && j < own->audit->n_warnings; j++)
-        len += km_print(stdout, "warning: %s: %s\n", server->name, own->audit->warnings[j]);
-
-    return len > 0;
 }
 
 /* Returns null if the count is unknown. */
@@ -202,22 +144,13 @@ static json_t *audit_json(const Kmw__ClusterStatusReply *own)
 
 /* --- round trips --- */
 
-/* Returns the round trip that server `from` has measured to server `to`, or 0. */
-static double round_trip_ms(const struct cluster_report *report, size_t from, size_t to)
-{
-    const Kmw__ClusterStatusReply *own = cluster_own_status(report, from);
-    const Kmw__Server *peer = own ? cluster_find(own, report->status->servers[to]->id) : NULL;
-
-    return peer ? peer->round_trip_us / 1000.0 : 0;
-}
-
 /* Returns an object that maps the names of the other servers to their round trips from `from`. */
 static json_t *round_trips_json(const struct cluster_report *report, size_t from)
 {
     json_t *object = json_object();
 
     for (size_t to = 0; to < report->status->n_servers; to++) {
-        double ms = round_trip_ms(report, from, to);
+        double ms = cluster_round_trip_ms(report, from, to);
 
         if (ms > 0)
             json_object_set_new(object, report->status->servers[to]->name, json_real(ms));
@@ -226,39 +159,9 @@ static json_t *round_trips_json(const struct cluster_report *report, size_t from
     return object;
 }
 
-unsigned cluster_longest_round_trip_ms(const struct cluster_report *report)
-{
-    const Kmw__ClusterStatusReply *status = report->status;
-    unsigned longest_ms = 0;
-
-    for (size_t from = 0; from < status->n_servers; from++)
-        for (size_t to = 0; to < status->n_servers; to++)
-            longest_ms = MAX(longest_ms, (unsigned)round_trip_ms(report, from, to));
-
-    return longest_ms;
-}
-
-bool cluster_timers_are_too_short(const struct cluster_report *report, struct km_error *remedy)
-{
-    const Kmw__ClusterStatusReply *status = report->status;
-    unsigned longest_ms = cluster_longest_round_trip_ms(report);
-
-    if (!status->settings || longest_ms * ELECTION_ROUND_TRIPS_MIN <= status->settings->election_ms)
-        return false;
-
-    unsigned election_ms =
-        MIN(roundup(longest_ms * ELECTION_ROUND_TRIPS, ELECTION_STEP_MS), KM_ELECTION_MAX_MS);
-    unsigned lease_ms = MAX(km_recommended_lease_ms(election_ms), status->settings->lease_ms);
-
-    km_error_set(remedy, "keymoot cluster set --election-timeout %ums --lease %ums", election_ms,
-                 lease_ms);
-    return true;
-}
-
 static void print_round_trips(const struct cluster_report *report)
 {
     size_t n = report->status->n_servers;
-    struct km_error remedy = {0};
 
     if (n < 2 || n > KM_SERVERS_MAX)
         return;
@@ -272,7 +175,7 @@ static void print_round_trips(const struct cluster_report *report)
         cli_table_cell(table, "from %s", report->status->servers[from]->name);
 
         for (size_t to = 0; to < n; to++) {
-            double ms = round_trip_ms(report, from, to);
+            double ms = cluster_round_trip_ms(report, from, to);
 
             if (ms > 0)
                 cli_table_cell(table, "%.*f", ms < 10 ? 1 : 0, ms);
@@ -284,73 +187,51 @@ static void print_round_trips(const struct cluster_report *report)
     printf("\n");
     cli_table_print(table);
     cli_table_free(table);
-
-    if (cluster_timers_are_too_short(report, &remedy))
-        km_print(
-            stdout,
-            "\nwarning: the round trips are too long for the election timeout, so elections may "
-            "fail; run\n    %s\n",
-            remedy.reason);
 }
 
-/* --- warnings --- */
+/* --- findings --- */
 
-static void add_warning(json_t *warnings, const char *topic, const char *message,
-                        const char *remedy)
+static void print_findings(const json_t *findings)
 {
-    json_auto_t *warning =
-        json_pack("{s:s, s:s, s:s}", "topic", topic, "message", message, "remedy", remedy);
+    for (size_t i = 0; i < json_array_size(findings); i++) {
+        const json_t *finding = json_array_get(findings, i);
 
-    for (size_t i = 0; i < json_array_size(warnings); i++)
-        if (json_equal(json_array_get(warnings, i), warning))
-            return;
-    json_array_append(warnings, warning);
-}
-
-static void add_warnings_of(json_t *warnings, const Kmw__ClusterStatusReply *status)
-{
-    for (size_t i = 0; status && i < MIN(status->n_warnings, WARNINGS_MAX); i++) {
-        const Kmw__Warning *warning = status->warnings[i];
-
-        /* These say that there is no usable backup. */
-        if (status->lease_valid || !cluster_is_backup_topic(warning->topic))
-            add_warning(warnings, warning->topic, warning->message, warning->remedy);
+        putchar('\n');
+        km_print_hanging(stdout, FINDING_INDENT, "%s: %s\n", km_json_text(finding, "severity"),
+                         km_json_text(finding, "cause"));
+        km_print_hanging(stdout, FINDING_INDENT, "remedy: %s\n", km_json_text(finding, "remedy"));
     }
 }
 
-json_t *cluster_warnings(const struct cluster_report *report)
+/* Returns the findings that the list `warnings` has. */
+static json_t *warnings_json(const json_t *findings)
 {
     json_t *warnings = json_array();
 
-    add_warnings_of(warnings, report->status);
-    for (size_t i = 0; i < report->status->n_servers; i++)
-        add_warnings_of(warnings, cluster_own_status(report, i));
+    for (size_t i = 0; i < json_array_size(findings); i++) {
+        const json_t *finding = json_array_get(findings, i);
+        const struct km_health_rule *rule = km_health_find_rule(km_json_text(finding, "topic"));
+
+        if (rule && rule->is_in_warnings)
+            json_array_append_new(warnings, json_pack("{s:s, s:s, s:s}", "topic", rule->topic,
+                                                      "message", km_json_text(finding, "cause"),
+                                                      "remedy", km_json_text(finding, "remedy")));
+    }
+
     return warnings;
 }
 
-static void print_warnings(const json_t *warnings)
+/* Returns doctor's results for the zones and the backup. */
+static json_t *health_json(const struct cluster_report *report, const json_t *findings)
 {
-    for (size_t i = 0; i < json_array_size(warnings); i++) {
-        const json_t *warning = json_array_get(warnings, i);
+    json_auto_t *zones = cluster_results(report, findings, "zones");
+    json_auto_t *backup = cluster_results(report, findings, "backup");
 
-        km_print(stdout, "\nwarning: %s\nremedy: %s\n", km_json_text(warning, "message"),
-                 km_json_text(warning, "remedy"));
-    }
+    json_array_extend(zones, backup);
+    return json_incref(zones);
 }
 
 /* --- the whole report --- */
-
-bool cluster_can_upgrade(const Kmw__ClusterStatusReply *status)
-{
-    return status->lease_valid && cluster_common_level(status) > status->feature_level;
-}
-
-uint64_t cluster_backup_age_s(const Kmw__ClusterStatusReply *status)
-{
-    uint64_t now_ms = (uint64_t)km_utc_ms();
-
-    return now_ms > status->backup_time_ms ? (now_ms - status->backup_time_ms) / 1000 : 0;
-}
 
 /* Null means that there is no backup, so one that is unknown has null members. */
 static json_t *last_backup_json(const Kmw__ClusterStatusReply *status)
@@ -415,19 +296,6 @@ static void print_history(const Kmw__ClusterStatusReply *status)
                km_hex_encode(status->history.data, status->history.len, hex, sizeof(hex)));
 }
 
-static void print_unfinished_removals(const Kmw__ClusterStatusReply *status)
-{
-    for (size_t i = 0; i < status->n_removed; i++) {
-        const Kmw__Server *server = status->removed[i];
-
-        if (server->tls_keys.len > 0 && !server->has_notice)
-            km_print(stdout,
-                     "applications still accept the removed server %s: repeat `keymoot cluster "
-                     "remove --id %" PRIu64 "`\n\n",
-                     server->name, server->id);
-    }
-}
-
 static json_t *settings_json(const Kmw__ClusterSettings *settings)
 {
     if (!settings)
@@ -439,7 +307,7 @@ static json_t *settings_json(const Kmw__ClusterSettings *settings)
 }
 
 static void print_json(const struct cluster_report *report, struct cli_table *table,
-                       json_t *warnings)
+                       json_t *findings)
 {
     const Kmw__ClusterStatusReply *status = report->status;
     struct km_error remedy = {0};
@@ -460,7 +328,7 @@ static void print_json(const struct cluster_report *report, struct cli_table *ta
     /* clang-format off */
     cli_json_print(json_pack(
         "{s:s, s:o, s:o, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:s?, s:o, s:o, "
-        "s:o, s:o, s:O, s:o, s:O}",
+        "s:o, s:o, s:O, s:o, s:o, s:O}",
         "cluster", status->cluster,
         "term", count_json(status, status->term),
         "commit_index", count_json(status, status->commit_index),
@@ -478,8 +346,9 @@ static void print_json(const struct cluster_report *report, struct cli_table *ta
         "keys_since_backup", count_json(status, status->keys_since_backup),
         "open_alerts", count_json(status, status->open_alerts),
         "blocked_identities", count_json(status, status->blocked_identities),
-        "warnings", warnings,
-        "health", cluster_health(report, "OPERATOR.CONF"),
+        "findings", findings,
+        "warnings", warnings_json(findings),
+        "health", health_json(report, findings),
         "servers", cli_table_get_json(table)));
     /* clang-format on */
 }
@@ -495,39 +364,9 @@ static const char *name_of(const Kmw__ClusterStatusReply *status, uint64_t id)
     return status->lease_valid ? "none" : "unknown";
 }
 
-/* Prints each server that is down with the reason, and whether the quorum is lost. */
-static void print_missing(const Kmw__ClusterStatusReply *status)
-{
-    size_t n_voters = 0;
-    size_t n_up = 0;
-    size_t n_missing = 0;
-
-    for (size_t i = 0; i < status->n_servers; i++) {
-        const Kmw__Server *s = status->servers[i];
-        bool is_voter = strcmp(s->role, "voter") == 0;
-        n_voters += is_voter;
-        n_up += is_voter && s->is_up;
-        n_missing += !s->is_up;
-        if (!s->is_up)
-            km_print(stdout, "missing: %s: %s\n", s->name, absence_reason(s));
-    }
-
-    if (2 * n_up <= n_voters && n_missing > 0) {
-        size_t n_needed = n_voters / 2 + 1 - n_up;
-
-        km_print(stdout,
-                 "QUORUM LOST: %zu more voter%s needed. Changes fail, and keys work only until "
-                 "the lease expires.\n",
-                 n_needed, n_needed == 1 ? " is" : "s are");
-    }
-    if (n_missing > 0)
-        printf("\n");
-}
-
 static void print_text(const struct cluster_report *report, struct cli_table *table)
 {
     const Kmw__ClusterStatusReply *status = report->status;
-    bool has_reasons = false;
 
     km_print(stdout, "cluster %s, leader %s", status->cluster, name_of(status, status->leader));
     if (status->term > 0)
@@ -549,21 +388,8 @@ static void print_text(const struct cluster_report *report, struct cli_table *ta
     km_print(stdout, "reported by server %s (%s)\n\n", name_of(status, status->answered_by),
              status->lease_valid ? "lease valid"
                                  : "NO VALID LEASE: may be out of date, serves no keys");
-    print_missing(status);
-    print_unfinished_removals(status);
-
-    for (size_t i = 0; i < status->n_servers; i++)
-        has_reasons |= print_reasons(report, i);
-    if (has_reasons)
-        printf("\n");
-
     cli_table_print(table);
     print_round_trips(report);
-    if (cluster_can_upgrade(status))
-        km_print(
-            stdout,
-            "\nall servers support feature level %u; run `keymoot cluster upgrade` to enable it\n",
-            cluster_common_level(status));
 }
 
 /* Asks each server about itself, and prints the result. */
@@ -578,17 +404,20 @@ static void print_report(const Kmw__ClusterStatusReply *status, bool is_json)
         add_row(table, &report, i);
     }
 
-    json_auto_t *warnings = cluster_warnings(&report);
+    json_auto_t *findings = json_array();
+    const struct km_findings list = cluster_findings_in(findings);
     struct km_error conflict = {0};
 
+    cluster_find_all(&report, findings);
     if (cluster_find_other_history(status, &conflict))
-        add_warning(warnings, "history", conflict.reason, CLUSTER_TWO_HISTORIES_ADVICE);
+        km_health_report_with(&list, KM_HEALTH_HISTORY, CLUSTER_TWO_HISTORIES_ADVICE, "%s",
+                              conflict.reason);
 
     if (is_json) {
-        print_json(&report, table, warnings);
+        print_json(&report, table, findings);
     } else {
         print_text(&report, table);
-        print_warnings(warnings);
+        print_findings(findings);
     }
 
     for (size_t i = 0; i < status->n_servers; i++)
@@ -606,6 +435,8 @@ enum cli_exit cli_cluster_status(void)
               "operations. LAG: the committed log entries that it has not applied. LEVEL: the "
               "highest feature level that it supports. ROUND TRIP: the shortest of the last few "
               "seconds.\n"
+              "The findings follow, each with its severity (error, warning or notice), its cause "
+              "and a remedy.\n"
               "A server without a lease may be out of date. Where it would report none or 0, the "
               "text says \"unknown\" and JSON has null.",
               "--context prod-operator");

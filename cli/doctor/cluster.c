@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The checks of `keymoot doctor` that judge what the servers have answered. Main thread.
+ * The checks of `keymoot doctor` that compare the servers' answers with this machine: its network,
+ * clock, release and configuration. A check also says that all is well if it has no finding. Main
+ * thread.
  */
 #include "config.h"
 
@@ -10,7 +12,6 @@
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/clock.h"
 #include "common/util/quote.h"
-#include "common/util/sanitize.h"
 #include "common/wire/hsm_count.h"
 
 #include <inttypes.h>
@@ -35,14 +36,6 @@ static bool is_joining(const struct doctor *doctor)
     char path[PATH_MAX];
 
     return access(doctor_path(doctor, SETUP_PENDING_CLAIM, path), F_OK) == 0;
-}
-
-/* Without --config, a command would use an application's configuration. */
-static const char *operator_config(const struct doctor *doctor)
-{
-    const struct doctor_view *admin = &doctor->views[DOCTOR_ADMIN];
-
-    return km_tls_self(admin->tls)->role == KM_ROLE_OPERATOR ? admin->path : "OPERATOR.CONF";
 }
 
 /* --- reachability --- */
@@ -96,30 +89,6 @@ void doctor_check_client_ports(struct doctor *doctor)
     }
 }
 
-/* Reports the links that are down although both of their servers answer. */
-static void check_links(struct doctor *doctor)
-{
-    const struct cluster_report *report = &doctor->report;
-    const Kmw__ClusterStatusReply *status = report->status;
-
-    for (size_t from = 0; from < status->n_servers; from++) {
-        const Kmw__ClusterStatusReply *own = cluster_own_status(report, from);
-
-        for (size_t to = 0; own && to < status->n_servers; to++) {
-            const Kmw__Server *peer = cluster_find(own, status->servers[to]->id);
-
-            if (!peer || peer->is_up || !cluster_own_status(report, to))
-                continue;
-
-            doctor_add(doctor, DOCTOR_ERROR, "server %s has no contact with server %s%s%s",
-                       status->servers[from]->name, peer->name, peer->problem[0] ? ": " : "",
-                       peer->problem);
-            doctor_remedy(doctor, "allow TCP from server %s to %s, and read the logs of both",
-                          status->servers[from]->name, peer->peer_address);
-        }
-    }
-}
-
 void doctor_check_peer_ports(struct doctor *doctor)
 {
     const struct doctor_view *view = &doctor->views[DOCTOR_SERVER];
@@ -138,17 +107,11 @@ void doctor_check_peer_ports(struct doctor *doctor)
     if (!doctor_require_status(doctor, "the links between all servers"))
         return;
 
-    check_links(doctor);
     if (doctor->worst == DOCTOR_OK)
         doctor_add(doctor, DOCTOR_OK, "the servers that answer are in contact with each other");
 }
 
 /* --- health --- */
-
-static const Kmw__ClusterStatusReply *status_of(const struct doctor_probe *probe)
-{
-    return probe->status_reply ? probe->status_reply->cluster_status : NULL;
-}
 
 static void check_membership(struct doctor *doctor)
 {
@@ -164,51 +127,12 @@ static void check_membership(struct doctor *doctor)
         doctor_remedy(doctor, "add it with `keymoot cluster add`; if it was removed, stop it");
 }
 
-static void check_histories(struct doctor *doctor)
-{
-    DOCTOR_EACH_VIEW (view, doctor) {
-        if (!view->dissenter)
-            continue;
-
-        doctor_add(doctor, DOCTOR_ERROR, "servers %s and %s have different histories",
-                   view->reference->server.name, view->dissenter->server.name);
-        doctor_remedy(doctor, CLUSTER_TWO_HISTORIES_ADVICE);
-    }
-}
-
 void doctor_check_health(struct doctor *doctor)
 {
     if (!doctor_require_answer(doctor, "whether the servers serve keys"))
         return;
 
-    check_histories(doctor);
     check_membership(doctor);
-    DOCTOR_EACH_PROBE (probe, doctor->best) {
-        const Kmw__ClusterStatusReply *status = status_of(probe);
-        const char *name = probe->server.name;
-
-        if (!probe->list || doctor_is_former_member(doctor->best, probe))
-            continue;
-
-        const char *problem = status ? status->problem : probe->list->problem;
-        if (!probe->list->is_serving) {
-            doctor_add(doctor, DOCTOR_ERROR, "server %s is not serving%s%s", name,
-                       problem[0] != '\0' ? ": " : "", problem);
-            doctor_remedy(doctor, "on server %s, run `keymoot doctor` and `journalctl -u keymootd`",
-                          name);
-        }
-
-        if (status && status->master_key_warning[0] != '\0') {
-            doctor_add(doctor, DOCTOR_ERROR, "server %s: %s", name, status->master_key_warning);
-            doctor_remedy(
-                doctor,
-                "do not restart server %s; put back its own copy, master.key.CHECK_VALUE "
-                "(see `keymoot master-key status`), or see docs/reference/master-key.md; another "
-                "server's file works only if it is not encrypted",
-                name);
-        }
-    }
-
     if (doctor->worst == DOCTOR_OK)
         doctor_add(doctor, DOCTOR_OK, "every server that answers is serving");
 }
@@ -232,17 +156,6 @@ void doctor_check_warnings(struct doctor *doctor)
     if (!doctor_require_status(doctor, "other identities, erasures and the policy"))
         return;
 
-    json_auto_t *warnings = cluster_warnings(&doctor->report);
-    for (size_t i = 0; i < json_array_size(warnings); i++) {
-        const json_t *warning = json_array_get(warnings, i);
-
-        if (cluster_is_backup_topic(km_json_text(warning, "topic")))
-            continue;
-
-        doctor_add(doctor, DOCTOR_WARNING, "%s", km_json_text(warning, "message"));
-        doctor_remedy(doctor, "%s", km_json_text(warning, "remedy"));
-    }
-
     DOCTOR_EACH_PROBE (probe, &doctor->views[DOCTOR_ADMIN]) {
         if (!probe->has_starter_policy)
             continue;
@@ -257,7 +170,7 @@ void doctor_check_warnings(struct doctor *doctor)
         doctor_add(doctor, DOCTOR_SKIPPED,
                    "warnings may be missing or out of date: no server that answers has a lease");
     else if (doctor->worst == DOCTOR_OK)
-        doctor_add(doctor, DOCTOR_OK, "the servers report no warnings, backups aside");
+        doctor_add(doctor, DOCTOR_OK, "the servers report no other findings");
 }
 
 /* --- PINs --- */
@@ -384,7 +297,7 @@ static void check_client_round_trips(struct doctor *doctor, const struct doctor_
 
 void doctor_check_round_trips(struct doctor *doctor)
 {
-    struct km_error remedy = {0};
+    bool has_no_finding = doctor->worst == DOCTOR_OK;
 
     check_client_round_trips(doctor, &doctor->views[DOCTOR_APPLICATION]);
     if (!doctor_require_status(doctor, "the cluster's timers"))
@@ -393,27 +306,18 @@ void doctor_check_round_trips(struct doctor *doctor)
     const Kmw__ClusterSettings *settings = doctor->report.status->settings;
     unsigned longest_ms = cluster_longest_round_trip_ms(&doctor->report);
 
-    if (!settings) {
+    if (!settings)
         doctor_add(doctor, DOCTOR_SKIPPED,
                    "the cluster's timers are unknown until it has a leader");
-    } else if (cluster_timers_are_too_short(&doctor->report, &remedy)) {
-        doctor_add(doctor, DOCTOR_WARNING,
-                   "%u ms between servers is too long for the election timeout of %u ms",
-                   longest_ms, settings->election_ms);
-        doctor_remedy(doctor, "%s --config %s", remedy.reason,
-                      KM_SHELL_WORD(operator_config(doctor)));
-    } else {
+    else if (has_no_finding)
         doctor_add(doctor, DOCTOR_OK, "under %u ms between servers; the election timeout is %u ms",
                    longest_ms + 1, settings->election_ms);
-    }
 }
 
 /* --- versions --- */
 
 void doctor_check_versions(struct doctor *doctor)
 {
-    const Kmw__ClusterStatusReply *status = doctor->report.status;
-
     if (!doctor_require_answer(doctor, "the servers' releases"))
         return;
 
@@ -428,42 +332,12 @@ void doctor_check_versions(struct doctor *doctor)
                               "with `systemctl restart keymootd` (docs/guides/upgrade.md)");
     }
 
-    if (status && cluster_can_upgrade(status)) {
-        doctor_add(doctor, DOCTOR_WARNING, "all servers support feature level %u, but %u is in use",
-                   cluster_common_level(status), status->feature_level);
-        doctor_remedy(doctor, "keymoot cluster upgrade --config %s",
-                      KM_SHELL_WORD(operator_config(doctor)));
-    }
-
     if (doctor->worst == DOCTOR_OK)
         doctor_add(doctor, DOCTOR_OK,
                    "this machine and the servers that answer have release " PACKAGE_VERSION);
 }
 
 /* --- HSMs --- */
-
-static const char *hsm_remedy(const Kmw__HsmStatus *hsm)
-{
-    if (strcmp(hsm->state, "stopped") == 0)
-        return "correct the PIN file, or touch it if it is right; the server then tries again, "
-               "but a systemd credential needs `systemctl restart keymootd`";
-    if (strcmp(hsm->state, "refused") == 0 || cluster_is_hsm_working(hsm))
-        return "run `keymoot hsm status`, and get missing key sets with `keymoot hsm join`";
-    return "check the HSM, its connection and [hsm] in server.conf";
-}
-
-static void check_hsm(struct doctor *doctor, const char *server, const Kmw__HsmStatus *hsm)
-{
-    if (!cluster_is_hsm_working(hsm))
-        doctor_add(doctor, DOCTOR_ERROR, "the HSM of server %s is %s: %s", server, hsm->state,
-                   hsm->reason);
-    else if (strcmp(hsm->state, "up") == 0 && hsm->reason[0] != '\0')
-        doctor_add(doctor, DOCTOR_WARNING, "the HSM of server %s: %s", server, hsm->reason);
-    else
-        return;
-
-    doctor_remedy(doctor, "on server %s, %s", server, hsm_remedy(hsm));
-}
 
 static bool is_hsm_for_master_key(const struct doctor_view *view)
 {
@@ -485,50 +359,16 @@ static void check_hsm_is_in_use(struct doctor *doctor)
     }
 }
 
-/* The HSMs that work. The numbers are the highest of their servers. */
-struct working_hsms {
-    struct km_hsm_count hsms;
-    unsigned n_servers;
-    unsigned min_hsms;
-    unsigned n_needed;
-    bool replicates;
-};
-
-static void add_working_hsm(struct working_hsms *working, const char *server,
-                            const Kmw__HsmStatus *hsm)
+static void describe_hsms(struct doctor *doctor, const struct cluster_hsms *working)
 {
-    km_hsm_count_add_server(&working->hsms, server, hsm);
-    working->n_servers++;
-    working->min_hsms = MAX(working->min_hsms, hsm->min_hsms);
-    working->n_needed = MAX(working->n_needed, km_hsms_needed(hsm));
-    working->replicates |= hsm->replicates;
-}
+    if (doctor->worst != DOCTOR_OK)
+        return;
 
-static void check_hsm_count(struct doctor *doctor, const struct working_hsms *working)
-{
-    unsigned n = working->hsms.n;
-    bool is_shared = n < working->n_servers;
-    const char *sharing = is_shared ? " (servers that share a partition count once)" : "";
-
-    if (n < working->n_needed) {
-        doctor_add(doctor, DOCTOR_ERROR,
-                   "no key can be created in an HSM: min_hsms is %u, and working HSMs: %u%s",
-                   working->min_hsms, n, sharing);
-        doctor_remedy(doctor, is_shared ? KM_SHARING_REMEDY
-                                        : "repair or add HSMs, or " CLUSTER_MIN_HSMS_ADVICE);
-    } else if (working->replicates) {
-        if (doctor->worst == DOCTOR_OK)
-            doctor_add(doctor, DOCTOR_OK, "working partitions: %u; " KM_UNSEEN_COPIES, n);
-    } else if (n < working->min_hsms) {
-        doctor_add(doctor, DOCTOR_WARNING,
-                   "new keys are in fewer HSMs than min_hsms, which is %u: the cluster has %u%s",
-                   working->min_hsms, n, sharing);
-        doctor_remedy(doctor,
-                      is_shared ? KM_SHARING_REMEDY : "add HSMs, or " CLUSTER_MIN_HSMS_ADVICE);
-    } else if (doctor->worst == DOCTOR_OK) {
-        doctor_add(doctor, DOCTOR_OK, "working HSMs: %u%s; min_hsms is %u", n, sharing,
-                   working->min_hsms);
-    }
+    if (working->replicates)
+        doctor_add(doctor, DOCTOR_OK, "working partitions: %u; " KM_UNSEEN_COPIES, working->hsms.n);
+    else
+        doctor_add(doctor, DOCTOR_OK, "working HSMs: %u%s; min_hsms is %u", working->hsms.n,
+                   cluster_hsms_remark(working), working->min_hsms);
 }
 
 static void report_keys_without_hsm(struct doctor *doctor, uint64_t n_keys)
@@ -541,9 +381,8 @@ static void report_keys_without_hsm(struct doctor *doctor, uint64_t n_keys)
 
 void doctor_check_hsms(struct doctor *doctor)
 {
-    const struct doctor_view *view =
-        &doctor->views[doctor->report.status ? DOCTOR_ADMIN : DOCTOR_SERVER];
-    struct working_hsms working = {0};
+    const struct doctor_view *view = doctor_hsm_view(doctor);
+    const struct cluster_hsms working = doctor_working_hsms(doctor);
     unsigned n_answered = 0;
     uint64_t n_hsm_keys = 0;
     bool encrypts_master_key = is_hsm_for_master_key(&doctor->views[DOCTOR_SERVER]);
@@ -553,22 +392,16 @@ void doctor_check_hsms(struct doctor *doctor)
         if (!probe->list || doctor_is_former_member(view, probe))
             continue;
 
-        const Kmw__HsmStatus *hsm = status_of(probe) ? status_of(probe)->hsm : probe->list->hsm;
+        const Kmw__ClusterStatusReply *status = doctor_status_of(probe);
         n_answered++;
         n_hsm_keys = MAX(n_hsm_keys, probe->n_hsm_keys);
-        encrypts_master_key |= status_of(probe) && status_of(probe)->is_hsm_for_master_key;
-        if (!hsm)
-            continue;
-
-        check_hsm(doctor, probe->server.name, hsm);
-        if (cluster_is_hsm_working(hsm))
-            add_working_hsm(&working, probe->server.name, hsm);
+        encrypts_master_key |= status && status->is_hsm_for_master_key;
     }
 
     if (n_answered == 0)
         doctor_require_status(doctor, "the servers' HSMs");
     else if (working.n_servers > 0)
-        check_hsm_count(doctor, &working);
+        describe_hsms(doctor, &working);
     else if (n_hsm_keys > 0)
         report_keys_without_hsm(doctor, n_hsm_keys);
     else if (doctor->worst == DOCTOR_OK)
@@ -579,18 +412,9 @@ void doctor_check_hsms(struct doctor *doctor)
 
 /* --- backups and zones --- */
 
-static void add_health_results(struct doctor *doctor, const char *what)
-{
-    if (!doctor_require_status(doctor, what))
-        return;
-
-    json_auto_t *results = cluster_health(&doctor->report, operator_config(doctor));
-    doctor_add_results(doctor, results);
-}
-
 void doctor_check_backup(struct doctor *doctor)
 {
-    add_health_results(doctor, "the age of the last backup");
+    doctor_require_status(doctor, "the age of the last backup");
     doctor_check_backup_timer(doctor);
 }
 
@@ -666,7 +490,7 @@ void doctor_check_zones(struct doctor *doctor)
     unsigned timeout_ms = application->certificate ? application->timeout_ms : KM_CLIENT_TIMEOUT_MS;
     const Kmw__ClusterStatusReply *status = doctor->report.status;
 
-    add_health_results(doctor, "the loss of a zone");
+    doctor_require_status(doctor, "the loss of a zone");
     for (size_t i = 0; status && i < status->n_servers; i++)
         if (cluster_is_first_in_zone(status, i))
             check_takeover(doctor, status->servers[i]->zone, timeout_ms);

@@ -93,17 +93,16 @@ void doctor_remedy(struct doctor *doctor, const char *format, ...)
     va_end(args);
 }
 
-void doctor_add_results(struct doctor *doctor, const json_t *results)
+void doctor_add_findings(struct doctor *doctor, const json_t *findings)
 {
+    json_auto_t *results = cluster_results(&doctor->report, findings, doctor->check);
+
+    km_check_allocation(json_array_extend(doctor->results, results) == 0);
     for (size_t i = 0; i < json_array_size(results); i++) {
-        json_t *result = json_array_get(results, i);
+        const char *name = km_json_text(json_array_get(results, i), "status");
 
-        if (strcmp(km_json_text(result, "check"), doctor->check) != 0)
-            continue;
-
-        km_check_allocation(json_array_append(doctor->results, result) == 0);
         for (enum doctor_status status = doctor->worst; status <= DOCTOR_ERROR; status++)
-            if (strcmp(km_json_text(result, "status"), status_names[status]) == 0)
+            if (strcmp(name, status_names[status]) == 0)
                 doctor->worst = status;
     }
 }
@@ -155,6 +154,7 @@ static enum doctor_status run_checks(struct doctor *doctor)
         doctor->check = checks[i].name;
         doctor->worst = DOCTOR_OK;
         doctor_add_server_results(doctor);
+        doctor_add_findings(doctor, doctor->findings);
         checks[i].run(doctor);
         worst = MAX(worst, doctor->worst);
     }
@@ -251,6 +251,7 @@ static enum cli_exit examine(struct doctor *doctor, const char *user)
     if (server->path[0] != '\0')
         doctor->server_check = doctor_run_server_check(server->path, user);
     doctor_probe_all(doctor, cli_options.timeout_s * 1000);
+    doctor->findings = doctor_find(doctor);
 
     enum doctor_status worst = run_checks(doctor);
     if (cli_options.is_json)
@@ -314,6 +315,7 @@ enum cli_exit cli_doctor(void)
     for (size_t i = 0; i < DOCTOR_ROLES; i++)
         doctor_view_fini(&doctor.views[i]);
     json_decref(doctor.server_check);
+    json_decref(doctor.findings);
     json_decref(doctor.results);
     return code;
 }

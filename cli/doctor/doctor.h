@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot doctor. It first gathers facts (probe.c and `keymootd --check`), and then runs the
- * checks in the table of doctor.c, of which only those that log in send requests. Main thread.
+ * checks in the table of doctor.c, of which only those that log in send requests. Each check begins
+ * with the findings that common/health/rules.def assigns to it. Main thread.
  */
 #pragma once
 
-#include "cli/cluster/status.h"
+#include "cli/cluster/findings.h"
 
 #define KMIP_DIR "/etc/keymoot-kmip" /* as in keymoot-kmip.service */
 #define KMIP_CERTIFICATE_FILE "kmip.pem"
@@ -82,6 +83,8 @@ struct doctor {
     struct cluster_report report;
     Kmw__Reply *report_replies[KM_SERVERS_MAX];
 
+    json_t *findings; /* as in cli/cluster/findings.h */
+
     const char *check;        /* the name of the check that is running */
     enum doctor_status worst; /* of its results so far */
     json_t *results;
@@ -108,8 +111,8 @@ void doctor_add(struct doctor *doctor, enum doctor_status status, const char *fo
 void doctor_remedy(struct doctor *doctor, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
 
-/* Adds those of `results`, from cluster_health, that belong to the running check. */
-void doctor_add_results(struct doctor *doctor, const json_t *results);
+/* Adds those of `findings` that belong to the running check. */
+void doctor_add_findings(struct doctor *doctor, const json_t *findings);
 
 /* Returns true if there is a cluster status. Otherwise adds a result that says why `what` was
  * skipped. */
@@ -140,6 +143,21 @@ const Kmw__Server *doctor_find_member(const struct doctor_view *view, const char
 /* True if the members are known, all servers have one history, and `probe` is not for one of them.
  * That includes a member's earlier address in server.conf, if nothing answers there. */
 bool doctor_is_former_member(const struct doctor_view *view, const struct doctor_probe *probe);
+
+/* --- the findings (findings.c) --- */
+
+/* Returns the findings of the cluster, as far as this machine's certificates show them. The caller
+ * releases them. */
+json_t *doctor_find(const struct doctor *doctor);
+
+/* Returns the working HSMs of the servers that have answered. */
+struct cluster_hsms doctor_working_hsms(const struct doctor *doctor);
+
+/* Returns the view whose certificate shows the most about the servers' HSMs. */
+const struct doctor_view *doctor_hsm_view(const struct doctor *doctor);
+
+/* Returns the status that a server has sent (borrowed), or NULL. */
+const Kmw__ClusterStatusReply *doctor_status_of(const struct doctor_probe *probe);
 
 /* --- this machine (server_check.c, configuration.c, secrets.c, disk.c and backup_timer.c) --- */
 

@@ -1,25 +1,31 @@
 // SPDX-License-Identifier: Apache-2.0
 //
-// Decides whether anything is wrong. The verdict is good only if every source that the caller may
-// read has a current result. docs/reference/console.md lists the checks.
+// Lists the cluster's findings, and what the console's other sources show. The verdict is good only
+// if every source that the caller may read has a current result.
 //
-// The console cuts long lists, so a check uses a total or a metric. Rows only serve as examples.
+// The console cuts long lists, so a check uses a total. Rows only serve as examples.
 
 import { count, sentence, total } from "./dom.js";
 
-const LAG_WARNING = 1000; // log entries, as in contrib/prometheus/keymoot.rules.yml
 const TONES = ["critical", "warning", "info"];
 
-// The topics of the status's warnings that have another tone than "warning".
-const TOPIC_TONES = new Map([["history", "critical"], ["erasure", "info"]]);
+const SEVERITY_TONES = new Map([["error", "critical"], ["warning", "warning"], ["notice", "info"]]);
 
-// The views that list all that a warning counts.
+// The views with the details of a finding. Any other topic gets no link.
 const TOPIC_VIEWS = new Map([
+  ["alerts", "alerts"],
+  ["audit", "audit"],
   ["clients-expiring", "expiry"],
   ["clients-expired", "identities?expiry=due"],
   ["connection-expiring", "expiry"],
   ["key-certificates", "certificates?sort=expires"],
+  ["pins", "keys"],
   ["policy", "policy"],
+  ...[
+    "backup", "backup-missed", "backup-old", "hsm", "hsm-count", "hsm-key-sets", "lag", "leader",
+    "link", "master-key", "not-serving", "quorum", "server-down", "spare-hsm", "timers",
+    "vendor-backup", "zone-loss",
+  ].map((topic) => [topic, "cluster"]),
 ]);
 
 const SUBJECTS = {
@@ -37,9 +43,6 @@ const problem = (tone, view, title, cause, remedy) => ({ tone, view, title, caus
 const heading = (message) => sentence(message).slice(0, -1);
 const list = (items) => new Intl.ListFormat("en-US").format(items);
 
-const samplesOf = (server, metric) => server.samples.filter(({ name }) => name === metric);
-const valueOf = (server, metric) => samplesOf(server, metric)[0]?.value;
-
 function quorumOf(status) {
   const voters = status.servers.filter((server) => server.role === "voter");
 
@@ -50,110 +53,16 @@ function quorumOf(status) {
   };
 }
 
-// Shows the results of the rules in cli/cluster/health.c, which `keymoot doctor` also uses.
-function* checkHealth({ health, servers }) {
-  // A server that is down is a problem of its own, and explains why another zone is vital.
-  const isServerDown = servers.some((server) => !server.up);
+const hasFinding = (status, topic) => status.findings.some((finding) => finding.topic === topic);
 
-  for (const { check, status, message, remedy } of health) {
-    if (status === "ok" || (check === "zones" && status === "warning" && isServerDown)) continue;
+function* showFindings(status) {
+  for (const { topic, severity, cause, remedy } of status.findings) {
+    // A server that is down is listed already, and explains why another zone is vital.
+    if (topic === "zone-loss" && hasFinding(status, "server-down")) continue;
 
-    yield problem(status === "error" ? "critical" : "warning", "cluster", heading(message), "",
+    yield problem(SEVERITY_TONES.get(severity), TOPIC_VIEWS.get(topic), heading(cause), "",
       sentence(remedy));
   }
-}
-
-function* checkLeader(status) {
-  const { needed, up } = quorumOf(status);
-
-  if (up >= needed && (status.leader_id === null || !status.lease_valid)) {
-    yield problem("critical", "cluster", "No server has confirmed a leader",
-      "This report may be out of date.",
-      "An election takes seconds. If this lasts, check the network between the servers.");
-  }
-}
-
-function* checkServer(server) {
-  const { name } = server;
-
-  if (!server.up) {
-    yield problem("critical", "cluster", `Server ${name} in zone ${server.zone} is down`,
-      sentence(server.problem),
-      "Run `systemctl status keymootd` and `keymoot doctor` on its machine. If it is lost, run " +
-      "`keymoot cluster remove` and invite another.");
-    return;
-  }
-
-  if (!server.serving) {
-    yield problem("critical", "cluster", `Server ${name} is not serving keys`,
-      sentence(server.problem), "Run `keymoot doctor` on its machine, and read its log.");
-  } else if (server.hsm_reason) {
-    yield problem("warning", "cluster", `The HSM of server ${name} is not in use`,
-      sentence(`${server.hsm}: ${server.hsm_reason}`), "Run `keymoot hsm status` on its machine.");
-  }
-
-  if (server.lag > LAG_WARNING) {
-    yield problem("warning", "cluster", `Server ${name} is behind`,
-      `It has not applied ${count(server.lag, "log entry", "log entries")}.`,
-      "If this lasts, check its disk and its network.");
-  }
-  if (server.warning) {
-    yield problem("critical", "cluster", `Check the master key of server ${name}`,
-      sentence(server.warning), "Run `keymoot master-key status`.");
-  }
-  for (const warning of server.audit?.warnings ?? []) {
-    yield problem("warning", "audit", `Check the audit log of server ${name}`, sentence(warning),
-      server.audit.damage_ms
-        ? "Run `keymoot audit verify`. Treat unexplained damage as a security incident."
-        : "Export the records, and add disk space or change `audit` in the policy.");
-  }
-}
-
-function* checkStatus(status) {
-  yield* checkHealth(status);
-  yield* checkLeader(status);
-  for (const server of status.servers) yield* checkServer(server);
-
-  for (const { topic, message, remedy } of status.warnings) {
-    if (status.health.some((result) => result.message === message)) continue;
-
-    yield problem(TOPIC_TONES.get(topic) ?? "warning", TOPIC_VIEWS.get(topic), heading(message),
-      "", sentence(remedy));
-  }
-  if (status.timers_remedy) {
-    yield problem("warning", "cluster", "The round trips are too long for the election timeout",
-      "Elections may fail.", `Run \`${status.timers_remedy}\`.`);
-  }
-  if (status.open_alerts > 0) {
-    const blocked = status.blocked_identities;
-
-    yield problem(blocked ? "critical" : "warning", "alerts",
-      count(status.open_alerts, "alert is open", "alerts are open"),
-      blocked ? `${count(blocked, "identity is", "identities are")} blocked.` : "",
-      "Look up the identity in the audit log. An officer then runs `keymoot alerts clear ID`.");
-  }
-}
-
-function* checkPins(server, tokens) {
-  const n = valueOf(server, "keymoot_pin_lockouts");
-  const example = tokens.data?.pin_failures.find((failure) => failure.locked);
-
-  if (n > 0) {
-    yield problem("warning", "keys",
-      `${count(n, "PIN is", "PINs are")} locked after wrong attempts`,
-      example && `This affects ${example.identity} on token ${example.token}.`,
-      "`keymoot token list` names each application. Correct its PIN. An officer then runs " +
-      "`keymoot token unlock`.");
-  }
-}
-
-function* checkMetrics({ metrics, status, tokens }) {
-  const servers = metrics.data?.servers ?? [];
-  const leader = status.data.servers.find((server) => server.leader);
-
-  // Every server reports the replicated state, but a follower may be behind.
-  const server = servers.find(({ name }) => name === leader?.name) ?? servers[0];
-  if (server) yield* checkPins(server, tokens);
 }
 
 // The number of keys whose only violation is that their algorithm retires in more than a year.
@@ -256,7 +165,9 @@ function verdictOf(problems, sources) {
       text: `Applications' requests fail. ${cause}`,
     };
   }
-  if (up < needed) return { tone: "critical", title: "Outage: the cluster has no quorum", text };
+  if (hasFinding(sources.status.data, "quorum")) {
+    return { tone: "critical", title: "Outage: the cluster has no quorum", text };
+  }
   if (n > 0) {
     const title = `${count(n, "problem needs", "problems need")} attention`;
     return { tone: problems[0].tone, title, text };
@@ -274,8 +185,7 @@ export function assess(sources) {
   }
 
   const problems = [
-    ...checkStatus(status.data),
-    ...checkMetrics(sources),
+    ...showFindings(status.data),
     ...checkGovernance(sources),
     ...checkApprovals(sources),
     ...checkSources(sources),

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Unit tests of the alerting rules: promtool test rules keymoot.rules.test.yml
-# Each test lists all alerts that fire before, during and after an incident. Most have no
-# series `up`, so they leave out KeymootTargetsMissing.
+# Each test lists all alerts that fire before, during and after an incident. Most have only
+# the series that they need, so they leave out the alerts about missing targets and findings.
 rule_files: [keymoot.rules.yml]
 evaluation_interval: 1m
 
@@ -15,7 +15,7 @@ tests:
         values: 1x5 0x4 1x9
     promql_expr_test:
       - expr: &firing >
-          group by (alertname) (ALERTS{alertstate="firing", alertname!="KeymootTargetsMissing"})
+          group by (alertname) (ALERTS{alertstate="firing", alertname!~"Keymoot.*Missing"})
         eval_time: 1m
         exp_samples: []
       - expr: *firing
@@ -35,7 +35,9 @@ tests:
       - series: up{job="keymoot", instance="a"}
         values: 1x9 stale _x9 1x9
     promql_expr_test:
-      - expr: &firing_by_job group by (alertname, job) (ALERTS{alertstate="firing"})
+      - expr: &firing_by_job >
+          group by (alertname, job) (
+            ALERTS{alertstate="firing", alertname!="KeymootFindingsMissing"})
         eval_time: 12m
         exp_samples: []
       - expr: *firing_by_job
@@ -84,6 +86,19 @@ tests:
           - {labels: '{alertname="KeymootServerUnhealthy"}', value: 1}
       - {expr: *firing, eval_time: 12m, exp_samples: []}
 
+  - name: a server is upgraded after the rules
+    interval: 1m
+    input_series:
+      - {series: 'up{job="keymoot", instance="a"}', values: 1x20}
+      - {series: 'keymoot_healthy{job="keymoot", instance="a"}', values: 1x20}
+      - {series: 'keymoot_finding{job="keymoot", instance="a", topic="ca"}', values: _x10 0x10}
+    promql_expr_test:
+      - expr: &all_firing group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="KeymootFindingsMissing"}', value: 1}
+      - {expr: *all_firing, eval_time: 12m, exp_samples: []}
+
   - name: a minority is cut off, then the quorum is lost
     interval: 1m
     input_series:
@@ -119,6 +134,8 @@ tests:
     input_series:
       - series: keymoot_member_lag_entries{job="keymoot", instance="a", member="c"}
         values: 900x6 5000x9 0x9
+      - series: keymoot_finding{job="keymoot", instance="a", topic="lag", member="c"}
+        values: _x7 1x9 stale
     promql_expr_test:
       - {expr: *firing, eval_time: 6m, exp_samples: []}
       - expr: *firing
@@ -236,52 +253,41 @@ tests:
           - {labels: '{alertname="KeymootAuditWarning"}', value: 1}
       - {expr: *firing, eval_time: 80m, exp_samples: []}
 
-  - name: a backup ages, and another is taken
+  - name: a small data disk fills, and its finding becomes an error
     interval: 1m
     input_series:
-      - series: keymoot_backup_timestamp_seconds{job="keymoot", instance="a"}
-        values: -601200x150 9000x30
-      - series: keymoot_objects{job="keymoot", instance="a"}
-        values: 5x180
+      - series: keymoot_finding{job="keymoot", instance="a", topic="disk", severity="warning"}
+        values: 0 1x3 0x20
+      - series: keymoot_finding{job="keymoot", instance="a", topic="disk", severity="error"}
+        values: 0x4 1x4 0x15
     promql_expr_test:
-      - {expr: *firing, eval_time: 110m, exp_samples: []}
       - expr: *firing
-        eval_time: 140m
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="KeymootDataDiskLow"}', value: 1}
+      - {expr: *firing, eval_time: 12m, exp_samples: []}
+
+  - name: a backup is old, then lacks keys, and another is taken
+    interval: 1m
+    input_series:
+      - series: keymoot_finding{job="keymoot", instance="a", topic="backup-old"}
+        values: 1x40 0x60
+      - series: keymoot_finding{job="keymoot", instance="a", topic="backup-missed"}
+        values: 0x40 1x40 0x20
+    promql_expr_test:
+      - {expr: *firing, eval_time: 50m, exp_samples: []}
+      - expr: *firing
+        eval_time: 70m
         exp_samples:
           - {labels: '{alertname="KeymootBackupOld"}', value: 1}
-      - {expr: *firing, eval_time: 160m, exp_samples: []}
-
-  - name: a backup that lacks keys ages sooner
-    interval: 1m
-    input_series:
-      - series: keymoot_backup_timestamp_seconds{job="keymoot", instance="a"}
-        values: -126000x150 9000x30
-      - series: keymoot_keys_since_backup{job="keymoot", instance="a"}
-        values: 5x180
-    promql_expr_test:
-      - {expr: *firing, eval_time: 110m, exp_samples: []}
-      - expr: *firing
-        eval_time: 140m
-        exp_samples:
-          - {labels: '{alertname="KeymootBackupOld"}', value: 1}
-      - {expr: *firing, eval_time: 160m, exp_samples: []}
-
-  - name: an empty cluster needs no backup
-    interval: 1m
-    input_series:
-      - series: keymoot_backup_timestamp_seconds{job="keymoot", instance="a"}
-        values: -900000x150
-      - series: keymoot_objects{job="keymoot", instance="a"}
-        values: 0x150
-    promql_expr_test:
-      - {expr: *firing, eval_time: 140m, exp_samples: []}
+      - {expr: *firing, eval_time: 90m, exp_samples: []}
 
   - name: the CA is replaced late
     interval: 1m
     input_series:
-      - series: keymoot_warning{job="keymoot", instance="a", topic="ca"}
+      - series: keymoot_finding{job="keymoot", instance="a", topic="ca"}
         values: 0x5 1x4 0x9
-      - series: keymoot_warning{job="keymoot", instance="a", topic="erasure"}
+      - series: keymoot_finding{job="keymoot", instance="a", topic="erasure", severity="notice"}
         values: 1x20
     promql_expr_test:
       - {expr: *firing, eval_time: 4m, exp_samples: []}
@@ -294,7 +300,7 @@ tests:
   - name: a server is slow for a moment, and then for long
     interval: 1m
     input_series:
-      - series: keymoot_warning{job="keymoot", instance="a", topic="slow"}
+      - series: keymoot_finding{job="keymoot", instance="a", topic="slow"}
         values: 0 1 0x3 1x4 0x9
     promql_expr_test:
       - {expr: *firing, eval_time: 1m, exp_samples: []}
@@ -307,9 +313,9 @@ tests:
   - name: one server gets a JWT with an unknown key
     interval: 1m
     input_series:
-      - series: keymoot_warning{job="keymoot", instance="a", topic="issuer-key"}
+      - series: keymoot_finding{job="keymoot", instance="a", topic="issuer-key"}
         values: 0x5 1x4 0x9
-      - series: keymoot_warning{job="keymoot", instance="b", topic="issuer-key"}
+      - series: keymoot_finding{job="keymoot", instance="b", topic="issuer-key"}
         values: 0x20
     promql_expr_test:
       - {expr: *firing, eval_time: 4m, exp_samples: []}

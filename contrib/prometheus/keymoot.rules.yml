@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Alerting rules for keymoot. Each Prometheus job is one cluster, and its name must begin with
-# "keymoot". Adjust the thresholds to your traffic, and test changes with
+# "keymoot". The servers apply their own health rules, and export the results as keymoot_finding.
+# The thresholds here are for rates and trends; adjust them to your site, and test changes with
 # `promtool test rules keymoot.rules.test.yml`.
 groups:
   - name: keymoot-availability
@@ -50,6 +51,14 @@ groups:
           summary: "Applications cannot use all keys on {{ $labels.instance }}."
           runbook_url: docs/reference/runbooks.md#keymootserverunhealthy
 
+      - alert: KeymootFindingsMissing
+        expr: keymoot_healthy unless on (job, instance) keymoot_finding
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is older than these rules, so some alerts cannot fire."
+          runbook_url: docs/reference/runbooks.md#keymootfindingsmissing
+
       - alert: KeymootMemberUnreachable
         expr: min by (job, member) (keymoot_member_up) == 0
         for: 5m
@@ -59,7 +68,9 @@ groups:
           runbook_url: docs/reference/runbooks.md#keymootmemberunreachable
 
       - alert: KeymootMemberLagging
-        expr: max by (job, member) (keymoot_member_lag_entries) > 1000
+        expr: |
+          max by (job, member) (keymoot_member_lag_entries)
+          and on (job, member) keymoot_finding{topic="lag"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -102,7 +113,7 @@ groups:
           runbook_url: docs/reference/runbooks.md#keymoothighlatency
 
       - alert: KeymootServerSlow
-        expr: keymoot_warning{topic="slow"} > 0
+        expr: keymoot_finding{topic="slow"} > 0
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -127,11 +138,13 @@ groups:
   - name: keymoot-storage
     rules:
       - alert: KeymootDataDiskLow
-        expr: keymoot_data_disk_free_bytes / keymoot_data_disk_size_bytes < 0.1
+        expr: |
+          group without (topic, severity) (keymoot_finding{topic="disk"} > 0
+            or keymoot_data_disk_free_bytes / keymoot_data_disk_size_bytes < 0.1)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The data disk of {{ $labels.instance }} is over 90% full."
+          summary: "The data disk of {{ $labels.instance }} is nearly full."
           runbook_url: docs/reference/runbooks.md#keymootdatadisklow
 
       - alert: KeymootAuditWarning
@@ -150,11 +163,7 @@ groups:
           runbook_url: docs/reference/runbooks.md#keymootauditrecordsdropped
 
       - alert: KeymootBackupOld
-        expr: |
-          (time() - max by (job) (keymoot_backup_timestamp_seconds) > 36 * 3600
-            and max by (job) (keymoot_keys_since_backup) > 0)
-          or (time() - max by (job) (keymoot_backup_timestamp_seconds) > 7 * 24 * 3600
-            and max by (job) (keymoot_objects) > 0)
+        expr: max by (job) (keymoot_finding{topic=~"backup-missed|backup-old"}) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -164,11 +173,13 @@ groups:
   - name: keymoot-security
     rules:
       - alert: KeymootStatusWarning
-        # Someone has asked for a scheduled erasure, so it needs no alert. "slow" has its own.
-        expr: max by (job, topic) (keymoot_warning{topic!~"erasure|slow"}) > 0
+        # Covers each finding that has no alert of its own.
+        expr: |
+          max by (job, topic) (keymoot_finding{severity!="notice",
+            topic!~"not-serving|lag|slow|hsm|disk|audit|backup-missed|backup-old|pins|alerts"}) > 0
         labels: {severity: warning}
         annotations:
-          summary: "`keymoot cluster status` has a warning about {{ $labels.topic }}."
+          summary: "`keymoot cluster status` has a finding about {{ $labels.topic }}."
           runbook_url: docs/reference/runbooks.md#keymootstatuswarning
 
       - alert: KeymootKeyCertificateExpired

@@ -349,8 +349,8 @@ static bool describe_shortage(const struct km_audit *audit, const struct km_audi
     if (limit != UINT64_MAX && bytes >= limit / 100 * WARNING_PERCENT) {
         km_error_set(
             ret,
-            "the audit log uses %.1f of the %.1f MiB that the quota and the disk allow it; "
-            "at that limit, %s; raise `audit.quota` or enlarge the disk",
+            "the audit log uses %.1f of the %.1f MiB that the quota and the disk allow it, "
+            "and at that limit, %s; raise `audit.quota` or enlarge the disk",
             mib(bytes), mib(limit),
             limits->stops_when_full ? "this server stops serving keys"
                                     : "records are dropped before their retention ends");
@@ -359,8 +359,8 @@ static bool describe_shortage(const struct km_audit *audit, const struct km_audi
 
     if (audit->free_bytes < reserve + MIN(audit->disk_bytes / 5, DISK_WARNING_MAX)) {
         km_error_set(ret,
-                     "the disk of the audit log has %.1f MiB free; below %.1f MiB, this server "
-                     "stops serving keys; free some space",
+                     "the disk of the audit log has %.1f MiB free, and below %.1f MiB, this "
+                     "server stops serving keys; free some space",
                      mib(audit->free_bytes), mib(reserve));
         return true;
     }

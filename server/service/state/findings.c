@@ -1,85 +1,39 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Finds the warnings from the replicated state and the server's certificates. Servers word the same
- * finding alike, so that a command can show it once. Any thread.
+ * Servers word the same finding alike, so that a command can show it once.
  */
 #include "server/service/state/findings.h"
 
+#include "common/object/keyset_list.h"
+#include "common/object/metadata.h"
 #include "common/policy/check.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
-#include "common/object/keyset_list.h"
-#include "common/object/metadata.h"
+#include "server/backend/hsm.h"
+#include "server/backend/router.h"
 #include "server/policy/key_class.h"
 #include "server/service/state/issuer_keys.h"
 #include "server/service/state/policy_cache.h"
 #include "server/service/state/state_private.h"
+#include "server/store/store_alerts.h"
 #include "server/store/store_identity.h"
 #include "server/store/store_table.h"
 
 #include <inttypes.h>
+#include <raft.h>
 #include <stdio.h>
 #include <string.h>
 
 #define LABEL_SHOWN_MAX 64
 #define SURVEY_INLINE_MAX 64 /* certificates and tokens that a request examines itself */
 
-#define IF_UNUSED "; if it is no longer used, an officer runs `keymoot identity revoke`"
-#define FIND_WAITING "find them with `keymoot key list --versions` and `keymoot secret list`; "
-
-static const struct km_warning topics[KM_WARNING_TOPICS] = {
-    [KM_WARNING_CA] = {"ca", .remedy = "replace the CA as docs/guides/replace-the-ca.md describes"},
-    [KM_WARNING_SERVER_CERTIFICATE] = {"server-certificate",
-                                       .remedy =
-                                           "renew it with `keymoot pki renew` or, through your CA, "
-                                           "with `keymoot pki request`, and install it"},
-    [KM_WARNING_CLIENTS_EXPIRING] = {"clients-expiring",
-                                     .remedy = "run `keymoot doctor` on its machine" IF_UNUSED},
-    [KM_WARNING_CLIENTS_EXPIRED] =
-        {"clients-expired",
-         .remedy = "replace it with `keymoot identity invite` or `keymoot pki renew`" IF_UNUSED},
-    [KM_WARNING_CONNECTION_EXPIRING] =
-        {"connection-expiring", .remedy = "run `keymoot doctor` on its machine; if the certificate "
-                                          "there is renewed, restart the application"},
-    [KM_WARNING_KEY_CERTIFICATES] =
-        {"key-certificates", .remedy = "see `keymoot certificate show`; the key's owner renews it "
-                                       "with `keymoot key csr` and `keymoot certificate import`"},
-    [KM_WARNING_ERASURE] = {"erasure",
-                            .remedy = FIND_WAITING
-                            "to keep one, give --cancel to `key destroy` or `secret destroy`"},
-    [KM_WARNING_ERASURE_ON_HOLD] =
-        {"erasure-on-hold", .remedy = FIND_WAITING
-                            "to keep one, run `key destroy --cancel` or `secret destroy --cancel`; "
-                            "to erase it, repeat "
-                            "its destruction, with --version unless all versions are on hold"},
-    [KM_WARNING_BACKUP] = {"backup", .remedy =
-                                         "run `keymoot backup create` as root on a server, as "
-                                         "the timer does (docs/guides/back-up.md)"},
-    [KM_WARNING_SPARE_HSM] = {"spare-hsm", .remedy = KM_SPARE_REMEDY},
-    [KM_WARNING_VENDOR_BACKUP] = {"vendor-backup",
-                                  .remedy = "take the HSM vendor's backup now, and then run "
-                                            "`keymoot hsm confirm-backup INDEX` with that index"},
-    [KM_WARNING_POLICY] = {"policy",
-                           .remedy = "an officer replaces any revoked approvers, corrects the file "
-                                     "until `keymoot policy check` has no warning, and applies it"},
-    [KM_WARNING_ISSUER_KEY] = {"issuer-key",
-                               .remedy =
-                                   "if its workloads fail, an officer corrects the issuer's "
-                                   "keys_url or keys in the policy; anyone can send such a JWT"},
-    [KM_WARNING_ISSUER_FETCH] = {"issuer-fetch",
-                                 .remedy = "let the server reach the issuer's keys_url, or have an "
-                                           "officer correct that or keys_ca in the policy"},
-    [KM_WARNING_HISTORY] =
-        {"history",
-         .remedy = "its log names them; follow \"Two histories\" in docs/reference/backup.md"},
-    [KM_WARNING_RESTART] = {"restart",
-                            .remedy = "do not restart it; correct that, and run `systemctl reload "
-                                      "keymootd` there, which repeats the check"},
-    [KM_WARNING_SLOW] = {"slow", .remedy = "check its machine, HSM and network, as "
-                                           "\"KeymootServerSlow\" in docs/reference/runbooks.md "
-                                           "describes"},
-};
+static void report_if_set(const struct km_findings *findings, enum km_health_id id,
+                          const struct km_error *problem)
+{
+    if (problem->reason[0] != '\0')
+        km_health_report(findings, id, "%s", problem->reason);
+}
 
 /* --- certificates --- */
 
@@ -99,21 +53,21 @@ struct km_validity km_service_certificate(const struct km_service *service)
 }
 
 static void check_own_certificates(const struct km_service *service, long long now_s,
-                                   struct km_warning *ret)
+                                   const struct km_findings *findings)
 {
     const struct km_validity own = km_service_certificate(service);
     const struct km_validity ca = {service->ca_start_s, service->ca_end_s};
     char date[KM_UTC_TEXT_MAX];
 
     if (ca.end_s != 0 && km_expiry_is_near(ca, now_s))
-        km_error_set(&ret[KM_WARNING_CA].message, "the CA expires on %s, which stops the cluster",
-                     km_utc_format_date((uint64_t)ca.end_s * 1000, date));
+        km_health_report(findings, KM_HEALTH_CA, "the CA expires on %s, which stops the cluster",
+                         km_utc_format_date((uint64_t)ca.end_s * 1000, date));
 
     /* Renewing does not help a certificate that ends with its CA. */
     if (own.end_s < ca.end_s && km_expiry_is_near(own, now_s))
-        km_error_set(&ret[KM_WARNING_SERVER_CERTIFICATE].message,
-                     "the certificate of server %s expires on %s", service->conf.server_name,
-                     km_utc_format_date((uint64_t)own.end_s * 1000, date));
+        km_health_report(findings, KM_HEALTH_SERVER_CERTIFICATE,
+                         "the certificate of server %s expires on %s", service->conf.server_name,
+                         km_utc_format_date((uint64_t)own.end_s * 1000, date));
 }
 
 /* A number of identities, and the one whose expiry is closest to the present. */
@@ -159,26 +113,31 @@ static bool survey_identity(void *arg, ProtobufCBinaryData key, const void *valu
     return true;
 }
 
-static void describe_identities(const struct identities *group, const char *verb,
-                                struct km_error *ret)
+static void report_identities(const struct identities *group, const char *verb,
+                              enum km_health_id id, const struct km_findings *findings)
 {
     char date[KM_UTC_TEXT_MAX];
 
-    if (group->n > 0)
-        km_error_set(ret, "the certificate of %s %s on %s", group->who, verb,
-                     km_utc_format_date((uint64_t)group->end_s * 1000, date));
-    if (group->n > 1)
-        km_error_set(ret, "%s; `keymoot identity list` shows %zu more", ret->reason, group->n - 1);
+    if (group->n == 0)
+        return;
+
+    km_utc_format_date((uint64_t)group->end_s * 1000, date);
+    if (group->n == 1)
+        km_health_report(findings, id, "the certificate of %s %s on %s", group->who, verb, date);
+    else
+        km_health_report(findings, id,
+                         "the certificate of %s %s on %s; `keymoot identity list` shows %zu more",
+                         group->who, verb, date, group->n - 1);
 }
 
 static void check_identities(const struct km_service *service, const struct km_policy *policy,
-                             long long now_s, struct km_warning *ret)
+                             long long now_s, const struct km_findings *findings)
 {
     struct survey survey = {.policy = policy, .now_s = now_s, .ca_end_s = service->ca_end_s};
 
     km_store_table_each(service->store, KM_TABLE_IDENTITIES, survey_identity, &survey);
-    describe_identities(&survey.expiring, "expires", &ret[KM_WARNING_CLIENTS_EXPIRING].message);
-    describe_identities(&survey.expired, "expired", &ret[KM_WARNING_CLIENTS_EXPIRED].message);
+    report_identities(&survey.expiring, "expires", KM_HEALTH_CLIENTS_EXPIRING, findings);
+    report_identities(&survey.expired, "expired", KM_HEALTH_CLIENTS_EXPIRED, findings);
 }
 
 void km_service_note_expiring(void *arg, const struct km_identity *identity)
@@ -191,7 +150,7 @@ void km_service_note_expiring(void *arg, const struct km_identity *identity)
 }
 
 /* The table of identities has only the newest certificate, which another process may be using. */
-static void check_connections(struct km_service *service, struct km_error *ret)
+static void check_connections(struct km_service *service, const struct km_findings *findings)
 {
     char address[KM_ADDRESS_TEXT_MAX];
     char date[KM_UTC_TEXT_MAX];
@@ -204,8 +163,9 @@ static void check_connections(struct km_service *service, struct km_error *ret)
         return;
 
     km_address_format(client.address, address);
-    km_error_set(ret, "%s is connected from %s with a certificate that expires on %s", client.who,
-                 address, km_utc_format_date((uint64_t)client.not_after * 1000, date));
+    km_health_report(findings, KM_HEALTH_CONNECTION_EXPIRING,
+                     "%s is connected from %s with a certificate that expires on %s", client.who,
+                     address, km_utc_format_date((uint64_t)client.not_after * 1000, date));
 }
 
 /* --- the certificates of keys --- */
@@ -245,7 +205,7 @@ struct km_certificate_expiry km_service_key_certificates(struct km_service *serv
 }
 
 static void check_key_certificates(struct km_service *service, long long now_s,
-                                   struct km_error *ret)
+                                   const struct km_findings *findings)
 {
     const struct km_certificate_expiry expiry = km_service_key_certificates(service);
     struct km_store *store = service->store;
@@ -266,9 +226,11 @@ static void check_key_certificates(struct km_service *service, long long now_s,
     km_sanitize_text(name);
 
     if (key && km_store_token(store, key->token, &token))
-        km_error_set(ret, "a certificate of key '%s' in token '%s' %s on %s (%zu due for renewal)",
-                     name, token.label, expiry.near_end_s < now_s ? "expired" : "expires",
-                     km_utc_format_date((uint64_t)expiry.near_end_s * 1000, date), expiry.n_near);
+        km_health_report(findings, KM_HEALTH_KEY_CERTIFICATES,
+                         "a certificate of key '%s' in token '%s' %s on %s (%zu due for renewal)",
+                         name, token.label, expiry.near_end_s < now_s ? "expired" : "expires",
+                         km_utc_format_date((uint64_t)expiry.near_end_s * 1000, date),
+                         expiry.n_near);
 }
 
 /* --- backups, erasures and the policy --- */
@@ -316,36 +278,40 @@ static bool has_revocation_since(struct km_store *store, uint64_t since_ms)
     return search.is_found;
 }
 
-static void check_backups(struct km_store *store, struct km_warning *ret)
+static void check_backups(struct km_store *store, uint64_t now_ms,
+                          const struct km_findings *findings)
 {
     const struct km_backup_status status = km_store_backup_status(store);
 
     if (status.reported_index > status.keyed_index)
-        km_error_set(&ret[KM_WARNING_BACKUP].message,
-                     "the newest backup does not count, because only the servers are known to have "
-                     "its master key");
+        km_health_report(
+            findings, KM_HEALTH_BACKUP,
+            "the newest backup does not count, because only the servers are known to have "
+            "its master key");
     else if (status.keyed_index > 0 && status.keyed_index < status.switch_index)
-        km_error_set(&ret[KM_WARNING_BACKUP].message,
-                     "the last backup needs an earlier master key");
+        km_health_report(findings, KM_HEALTH_BACKUP, "the last backup needs an earlier master key");
     else if (status.keyed_index > 0 && status.key_index == 0)
-        km_error_set(&ret[KM_WARNING_BACKUP].message,
-                     "no backup for the present custodians includes the master key, so a restore "
-                     "may depend on former custodians");
+        km_health_report(
+            findings, KM_HEALTH_BACKUP,
+            "no backup for the present custodians includes the master key, so a restore "
+            "may depend on former custodians");
     else if (status.index > 0 && has_revocation_since(store, status.time_ms))
-        km_error_set(&ret[KM_WARNING_BACKUP].message,
-                     "the last backup lacks the revocation of an identity or a key");
+        km_health_report(findings, KM_HEALTH_BACKUP,
+                         "the last backup lacks the revocation of an identity or a key");
 
     if (status.set_without_spare != 0)
-        km_error_set(&ret[KM_WARNING_SPARE_HSM].message,
-                     "the newest backup does not count yet, because no spare HSM is known "
-                     "to have key set %u",
-                     status.set_without_spare);
+        km_health_report_with(findings, KM_HEALTH_SPARE_HSM, KM_SPARE_REMEDY,
+                              "the newest backup does not count yet, because no spare HSM is known "
+                              "to have key set %u",
+                              status.set_without_spare);
 
     if (status.hsm_only_index != 0 && status.hsm_only_index <= status.index)
-        km_error_set(&ret[KM_WARNING_VENDOR_BACKUP].message,
-                     "the last backup (index %" PRIu64 ") does not count for the new keys that "
-                     "only HSMs hold",
-                     status.index);
+        km_health_report(findings, KM_HEALTH_VENDOR_BACKUP,
+                         "the last backup (index %" PRIu64 ") does not count for the new keys that "
+                         "only HSMs hold",
+                         status.index);
+
+    km_health_check_backup_age(findings, status.time_ms, status.n_keys_missing, now_ms);
 }
 
 struct erasures {
@@ -366,28 +332,73 @@ static bool count_erasure(void *arg, ProtobufCBinaryData key, const void *value)
     return true;
 }
 
-static void check_erasures(struct km_store *store, struct km_warning *ret)
+static void check_erasures(struct km_store *store, const struct km_findings *findings)
 {
     struct erasures erasures = {0};
 
     km_store_table_each(store, KM_TABLE_DESTRUCTIONS, count_erasure, &erasures);
     if (erasures.n_scheduled > 0)
-        km_error_set(&ret[KM_WARNING_ERASURE].message, "objects that wait for erasure: %zu",
-                     erasures.n_scheduled);
+        km_health_report(findings, KM_HEALTH_ERASURE, "objects that wait for erasure: %zu",
+                         erasures.n_scheduled);
     if (erasures.n_on_hold > 0)
-        km_error_set(&ret[KM_WARNING_ERASURE_ON_HOLD].message,
-                     "disabled objects whose erasure is on hold since a restore or recovery: %zu",
-                     erasures.n_on_hold);
+        km_health_report(
+            findings, KM_HEALTH_ERASURE_ON_HOLD,
+            "disabled objects whose erasure is on hold since a restore or recovery: %zu",
+            erasures.n_on_hold);
 }
 
 static void check_policy(struct km_store *store, const struct km_policy *policy, uint64_t now_ms,
-                         struct km_error *ret)
+                         const struct km_findings *findings)
 {
     if (!km_policy_allows_unattended_backups(policy, now_ms))
-        km_error_set(ret, "the policy stops the backup timer");
+        km_health_report(findings, KM_HEALTH_POLICY, "the policy stops the backup timer");
     else if (km_policy_find_approval_without_spare(policy, km_service_is_key_revoked, store))
-        km_error_set(ret,
-                     "the policy has no spare approver, so one lost key locks it; pin another now");
+        km_health_report_with(findings, KM_HEALTH_POLICY,
+                              "pin another now: an officer adds one to `approvers`, replaces any "
+                              "revoked ones, and applies the policy",
+                              "the policy has no spare approver, so one lost key locks it");
+}
+
+static void check_issuers(struct km_service *service, const struct km_policy *policy,
+                          const struct km_findings *findings)
+{
+    struct km_error unknown = {0};
+    struct km_error unfetched = {0};
+
+    km_issuer_keys_check_unknown(service->issuer_keys, policy, &unknown);
+    report_if_set(findings, KM_HEALTH_ISSUER_KEY, &unknown);
+    km_issuer_keys_check_fetches(service->issuer_keys, policy, service->conf.server_name,
+                                 &unfetched);
+    report_if_set(findings, KM_HEALTH_ISSUER_FETCH, &unfetched);
+}
+
+/* --- PINs and alerts --- */
+
+static void count_lockout(void *arg, const char *identity, uint64_t user_type, uint32_t failed)
+{
+    (void)identity, (void)user_type;
+    *(uint64_t *)arg += failed >= KM_PIN_TRIES;
+}
+
+uint64_t km_service_count_pin_lockouts(struct km_service *service)
+{
+    uint64_t n = 0;
+
+    km_store_each_pin_failures(service->store, NULL /* all tokens */, count_lockout, &n);
+    return n;
+}
+
+static void check_lockouts_and_alerts(struct km_service *service,
+                                      const struct km_findings *findings)
+{
+    const struct km_alert_totals alerts = km_store_alert_totals(service->store);
+    uint64_t n = km_service_count_pin_lockouts(service);
+
+    km_health_check_alerts(findings, alerts.open, alerts.blocked);
+    if (n > 0)
+        km_health_report(findings, KM_HEALTH_PIN_LOCKED,
+                         "%" PRIu64 " %s locked after wrong attempts", n,
+                         n == 1 ? "PIN is" : "PINs are");
 }
 
 /* --- restarting --- */
@@ -416,7 +427,105 @@ void km_service_set_restart_problem(struct km_service *service, const char *reas
         km_log(KM_LOG_WARN, "this server can be restarted again");
 }
 
-void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WARNING_TOPICS])
+static void check_restart(const struct km_findings *findings)
+{
+    pthread_mutex_lock(&restart_lock);
+    const struct km_error problem = restart_problem;
+    pthread_mutex_unlock(&restart_lock);
+
+    report_if_set(findings, KM_HEALTH_RESTART, &problem);
+}
+
+/* --- this server --- */
+
+static const char *own_name(const struct km_service *service)
+{
+    return service->conf.server_name ? service->conf.server_name : "(unnamed)";
+}
+
+static void check_serving(struct km_service *service, const struct km_findings *findings)
+{
+    struct km_error problem = {0};
+    struct km_error key_problem = {0};
+    struct km_error slowness = {0};
+
+    if (!km_service_is_healthy(service, &problem))
+        km_health_report_not_serving(findings, own_name(service), problem.reason);
+    if (km_replica_has_lease(service->replica) &&
+        km_master_keys_is_only_in_memory(service->master_keys, &key_problem))
+        km_health_report(findings, KM_HEALTH_MASTER_KEY, "server %s: %.*s", own_name(service),
+                         km_error_cause_len(&key_problem), key_problem.reason);
+
+    km_slowness_explain(service, &slowness);
+    report_if_set(findings, KM_HEALTH_SLOW, &slowness);
+}
+
+static void check_hsm(struct km_service *service, const struct km_findings *findings)
+{
+    struct km_backend *hsm = km_router_hsm(service->backend);
+    struct km_hsm_status status;
+
+    if (!hsm)
+        return;
+
+    pthread_mutex_lock(&service->lock);
+    const struct km_keyset_report report = service->keyset_report;
+    pthread_mutex_unlock(&service->lock);
+
+    km_hsm_status(hsm, &status);
+    km_health_check_hsm(findings, own_name(service), km_hsm_state_name(status.state),
+                        status.state == KM_HSM_UP ? report.warning : status.reason);
+}
+
+static void check_storage(struct km_service *service, const struct km_findings *findings)
+{
+    struct km_audit_status audit;
+
+    km_audit_status(service->audit, &audit);
+    if (audit.reserve_bytes > 0) /* the disk has been measured */
+        km_health_check_disk(findings, own_name(service), audit.free_bytes);
+
+    for (size_t i = 0; i < audit.n_warnings; i++) {
+        const struct km_error *warning = &audit.warnings[i];
+
+        km_health_report_with(findings, KM_HEALTH_AUDIT, km_error_remedy(warning),
+                              "server %s: %.*s", own_name(service), km_error_cause_len(warning),
+                              warning->reason);
+    }
+}
+
+static void check_members(struct km_service *service, const struct km_findings *findings)
+{
+    struct km_members members;
+
+    km_replica_status(service->replica, &members.status, members.list, KM_REPLICA_MEMBERS_MAX);
+    for (size_t i = 0; i < members.status.n_members; i++) {
+        const struct km_member *member = &members.list[i];
+
+        if (member->is_up && member->role != RAFT_SPARE)
+            km_health_check_lag(findings, member->name, member->applied,
+                                members.status.commit_index);
+    }
+
+    if (km_replica_hears_other_history(service->replica))
+        km_health_report(
+            findings, KM_HEALTH_HISTORY,
+            "servers of another history connect to server %s, so there may be two clusters",
+            own_name(service));
+}
+
+/* --- all rules --- */
+
+/* `arg` is the struct km_findings that gets the findings which need no lease. */
+static void add_without_lease(void *arg, const struct km_finding *finding)
+{
+    const struct km_findings *findings = arg;
+
+    if (!km_health_rules[finding->id].needs_lease)
+        findings->add(findings->arg, finding);
+}
+
+static void apply_rules(struct km_service *service, const struct km_findings *findings)
 {
     uint64_t now_ms = km_replica_time_ms(service->replica);
     long long now_s = (long long)(now_ms / 1000);
@@ -424,29 +533,28 @@ void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WA
     const struct km_policies *policies = km_service_policies(service);
     const struct km_policy *policy = policies ? policies->enforced : NULL;
 
-    memcpy(ret, topics, sizeof(topics));
-    check_own_certificates(service, now_s, ret);
-    check_identities(service, policy, now_s, ret);
-    check_connections(service, &ret[KM_WARNING_CONNECTION_EXPIRING].message);
-    check_key_certificates(service, now_s, &ret[KM_WARNING_KEY_CERTIFICATES].message);
-    check_backups(service->store, ret);
-    check_erasures(service->store, ret);
+    check_serving(service, findings);
+    check_hsm(service, findings);
+    check_storage(service, findings);
+    check_members(service, findings);
+    check_restart(findings);
+
+    check_own_certificates(service, now_s, findings);
+    check_identities(service, policy, now_s, findings);
+    check_connections(service, findings);
+    check_key_certificates(service, now_s, findings);
+    check_backups(service->store, now_ms, findings);
+    check_erasures(service->store, findings);
+    check_lockouts_and_alerts(service, findings);
     if (policy) {
-        check_policy(service->store, policy, now_ms, &ret[KM_WARNING_POLICY].message);
-        km_issuer_keys_check_unknown(service->issuer_keys, policy,
-                                     &ret[KM_WARNING_ISSUER_KEY].message);
-        km_issuer_keys_check_fetches(service->issuer_keys, policy, service->conf.server_name,
-                                     &ret[KM_WARNING_ISSUER_FETCH].message);
+        check_policy(service->store, policy, now_ms, findings);
+        check_issuers(service, policy, findings);
     }
+}
 
-    pthread_mutex_lock(&restart_lock);
-    ret[KM_WARNING_RESTART].message = restart_problem;
-    pthread_mutex_unlock(&restart_lock);
+void km_service_find(struct km_service *service, const struct km_findings *findings)
+{
+    const struct km_findings without_lease = {add_without_lease, (void *)findings};
 
-    km_slowness_explain(service, &ret[KM_WARNING_SLOW].message);
-    if (km_replica_hears_other_history(service->replica))
-        km_error_set(
-            &ret[KM_WARNING_HISTORY].message,
-            "servers of another history connect to server %s, so there may be two clusters",
-            service->conf.server_name);
+    apply_rules(service, km_replica_has_lease(service->replica) ? findings : &without_lease);
 }

@@ -1,44 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What a person must see to while the cluster still works. `cluster status`, `doctor`, the console
- * and the alert rules show these findings and have no thresholds of their own. Any thread.
+ * What this server finds wrong with itself and with the replicated state, by the rules in
+ * common/health/rules.def. Any thread.
  */
 #pragma once
 
+#include "common/health/rules.h"
 #include "common/wire/channel.h"
 #include "server/store/store_certificate.h"
 
 struct km_service;
 
-enum km_warning_topic {
-    KM_WARNING_CA,
-    KM_WARNING_SERVER_CERTIFICATE,
-    KM_WARNING_CLIENTS_EXPIRING,
-    KM_WARNING_CLIENTS_EXPIRED,
-    KM_WARNING_CONNECTION_EXPIRING,
-    KM_WARNING_KEY_CERTIFICATES,
-    KM_WARNING_ERASURE,
-    KM_WARNING_ERASURE_ON_HOLD,
-    KM_WARNING_BACKUP,
-    KM_WARNING_SPARE_HSM,
-    KM_WARNING_VENDOR_BACKUP,
-    KM_WARNING_POLICY,
-    KM_WARNING_ISSUER_KEY,
-    KM_WARNING_ISSUER_FETCH,
-    KM_WARNING_HISTORY,
-    KM_WARNING_RESTART,
-    KM_WARNING_SLOW,
-    KM_WARNING_TOPICS
-};
+/* Applies all rules that are not observed. Each adds at most one finding, except those for lag and
+ * the audit log. Visits every identity, failed PIN and scheduled destruction. */
+void km_service_find(struct km_service *service, const struct km_findings *findings);
 
-struct km_warning {
-    const char *topic;       /* static */
-    const char *remedy;      /* static */
-    struct km_error message; /* its reason is empty if all is well */
-};
-
-/* Fills one entry for each topic. Visits every identity and every scheduled destruction. */
-void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WARNING_TOPICS]);
+/* Returns the number of pairs of a PIN and an identity that is locked out of it. */
+uint64_t km_service_count_pin_lockouts(struct km_service *service);
 
 /* Examines the certificates in all tokens, which can take seconds, and records the result. */
 struct km_certificate_expiry km_service_survey_key_certificates(struct km_service *service);

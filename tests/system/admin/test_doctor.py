@@ -505,19 +505,20 @@ class Servers(DoctorTest):
             self.assertEqual("no spare custodian" in self.doctor().stdout, quorum == 2)
 
     def test_backups(self):
-        self.start()
-        user = self.cluster.new_token()
-        user.generate_aes()
+        (server,) = self.start()
+        clock = Clock(server)
+        self.cluster.restart()
+        self.cluster.new_token().generate_aes()
         self.finds("warning", "backup", "no backup yet; keys without a backup: 1", *self.admin)
 
         take_backup(self.cluster, "--master-key", self.cluster.directory / "pki/master.key")
-        self.shift_own_clock(2 * DAY)
-        self.finds("ok", "backup", "48 h old", *self.admin)
-        user.generate_aes()
+        clock.set_offset(2 * DAY)
+        self.finds("ok", "backup", "newer keys: 0", *self.admin)
+        self.cluster.new_token("later").generate_aes()
         self.finds("warning", "backup", "48 h old; newer keys: 1", *self.admin)
 
         take_backup(self.cluster)
-        self.shift_own_clock(8 * DAY)
+        clock.set_offset(10 * DAY)
         self.finds("warning", "backup", "192 h old; newer keys: 0", *self.admin)
 
 

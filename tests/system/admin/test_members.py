@@ -153,7 +153,7 @@ class Servers(MembersTest):
 
         def is_warned_of():
             add(4, "d")
-            return "warning: d: it has never connected" in cluster.run("cluster", "status")
+            return "warning: server d has never connected" in cluster.run("cluster", "status")
 
         wait_until(is_warned_of, "the previous change has ended, and d is a member")
 

@@ -18,7 +18,7 @@ class Status(ClusterTest):
         wait_until(lambda: "majority" in (cluster.member_status(a)["problem"] or ""), "a says why")
         self.assertTrue(cluster.member_status(a)["up"])
         self.assertFalse(cluster.member_status(a)["serving"])
-        self.assertIn("not serving: a: ", cluster.run("cluster", "status"))
+        self.assertIn("error: server a is not serving: ", cluster.run("cluster", "status"))
 
     def test_a_server_without_a_lease_does_not_say_none_for_unknown(self):
         cluster = self.start_cluster(2)

@@ -114,7 +114,7 @@ class Messages(ApprovalTest):
 
         b.kill()
         c.kill()
-        wait_until(lambda: "QUORUM LOST" in self.screen(OPERATOR, "cluster status"), "it is lost")
+        wait_until(lambda: "quorum is lost" in self.screen(OPERATOR, "cluster status"), "it is so")
         create = "key create k --algorithm ec-p256 --token shared --timeout 1"
         self.check_error(OFFICER, create, 3, "error: no reply from the cluster: a at .*; ")
 

@@ -42,7 +42,7 @@ a_failed_join_names_its_cause() {
     # The command can name the cause only after the new server has refused the leader.
     try_to_join() { join 4 --standby --timeout 2 2>&1; }
     wait_until prints 'd (4): .*its \[members\] section is up to date' try_to_join
-    wait_until prints 'missing: d: .*its \[members\] section is up to date' ops status
+    wait_until prints 'server d .* is down: .*its \[members\] section is up to date' ops status
     cluster_kill "$c" d KILL
     mv "$c/d/server.conf.right" "$c/d/server.conf"
     cluster_start "$c" d
@@ -89,7 +89,7 @@ a_server_whose_disk_is_refused_is_replaced_under_a_new_id() {
     sed -i 's/^id = 3$/id = 13/; s/^3 = /13 = /' "$c/c/server.conf"
     "$bin/keymoot" pki issue server/c --ca-dir "$c/pki" --force >/dev/null
     ops_init c
-    wait_until prints 'missing: c: the server identifies itself as id 13' ops status
+    wait_until prints 'server c .* is down: the server identifies itself as id 13' ops status
     ops remove --yes --id 3 >/dev/null
     ops add --id 13 --name c --zone c --address "127.0.0.1:$((port + 3))" \
         --peer "127.0.0.1:$((port + 53))" | contains 'server c (13) is a voter'

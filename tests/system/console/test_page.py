@@ -96,7 +96,7 @@ class Page(ClusterTest):
 
         page.wait_for("There is no backup yet", "keymoot backup")
         take_backup(self.cluster, "--no-master-key")
-        page.wait_for("1 problem needs attention", "known to have its master key")
+        page.wait_for("2 problems need attention", "known to have its master key")
         take_backup(self.cluster, "--master-key", self.cluster.directory / "pki/master.key")
         page.wait_for("All is well", "3 of 3 servers are serving", "Zone a", "Zone c", "Verified")
         self.assertNotIn(self.console.token, page.driver.current_url)

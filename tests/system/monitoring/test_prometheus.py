@@ -37,7 +37,7 @@ def promtool(test, *arguments, stdin=None):
 class Rules(unittest.TestCase):
     def test_each_alert_links_to_its_runbook_and_has_a_unit_test(self):
         page = (SOURCE / "docs/reference/runbooks.md").read_text()
-        runbooks = re.findall(r"^## (\w+)$", page, re.M)
+        runbooks = re.findall(r"^## (Keymoot\w+)$", page, re.M)
         links = re.findall(r"runbook_url: (\S+)", RULES)
         tested = re.findall(r'alertname="(\w+)"', (CONTRIB / "keymoot.rules.test.yml").read_text())
 
@@ -45,17 +45,6 @@ class Rules(unittest.TestCase):
         self.assertEqual(runbooks, ALERTS)
         self.assertEqual(links, [f"docs/reference/runbooks.md#{alert.lower()}" for alert in ALERTS])
         self.assertEqual(set(tested), set(ALERTS))
-
-    def test_the_limits_are_those_of_doctor_and_the_console(self):
-        health = (SOURCE / "cli/cluster/health.c").read_text()
-        for limit, metric in ("AGE", "objects"), ("AGE_WITH_NEW_KEYS", "keys_since_backup"):
-            hours = re.search(rf"#define BACKUP_{limit}_MAX_S \((.*) \* HOUR_S\)", health)[1]
-            condition = f"> {hours} * 3600 and max by (job) (keymoot_{metric}) > 0"
-            self.assertIn(condition, " ".join(RULES.split()))
-
-        problems = (SOURCE / "console/page/problems.js").read_text()
-        lag = re.search(r"LAG_WARNING = (\d+)", problems)[1]
-        self.assertIn(f"(keymoot_member_lag_entries) > {lag}\n", RULES)
 
     @pytest.mark.program("promtool")
     def test_the_unit_tests_pass(self):

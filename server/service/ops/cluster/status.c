@@ -20,6 +20,7 @@
 #include "server/util/rate_counters.h"
 
 #include <raft.h>
+#include <string.h>
 #include <sys/param.h>
 
 #define RELAYS_PER_S 30 /* for each identity */
@@ -147,27 +148,51 @@ static Kmw__AuditStatus *audit_status_of(struct km_call *call)
     return out;
 }
 
-/* Returns false if memory is short. */
-static bool put_warnings(struct km_call *call, Kmw__ClusterStatusReply *out)
-{
-    struct km_warning *found = km_call_alloc(call, KM_WARNING_TOPICS, sizeof(*found));
+struct finding_list {
+    struct km_call *call;
+    Kmw__ClusterStatusReply *out;
+    bool has_failed;
+};
 
-    out->warnings = km_call_alloc_messages(call, &kmw__warning__descriptor, KM_WARNING_TOPICS);
-    if (!found || !out->warnings)
+static void put_finding(void *arg, const struct km_finding *found)
+{
+    struct finding_list *list = arg;
+    Kmw__ClusterStatusReply *out = list->out;
+    const struct km_health_rule *rule = &km_health_rules[found->id];
+    char *cause = km_call_copy(list->call, found->cause, strlen(found->cause));
+    char *remedy = km_call_copy(list->call, found->remedy, strlen(found->remedy));
+
+    list->has_failed |= !cause || !remedy || out->n_findings == KM_FINDINGS_MAX;
+    if (list->has_failed)
+        return;
+
+    Kmw__Finding *finding = out->findings[out->n_findings++];
+    finding->topic = (char *)rule->topic;
+    finding->severity = (char *)km_severity_name(rule->severity);
+    finding->cause = cause;
+    finding->remedy = remedy;
+    if (!rule->is_in_warnings)
+        return;
+
+    Kmw__Warning *warning = out->warnings[out->n_warnings++];
+    warning->topic = finding->topic;
+    warning->message = cause;
+    warning->remedy = remedy;
+}
+
+/* Returns false if memory is short. */
+static bool put_findings(struct km_call *call, Kmw__ClusterStatusReply *out)
+{
+    struct finding_list list = {.call = call, .out = out};
+
+    out->reports_findings = true;
+    out->findings = km_call_alloc_messages(call, &kmw__finding__descriptor, KM_FINDINGS_MAX);
+    out->warnings = km_call_alloc_messages(call, &kmw__warning__descriptor, KM_HEALTH_RULES);
+    if (!out->findings || !out->warnings)
         return false;
 
-    km_service_warnings(call->service, found);
-    for (size_t i = 0; i < KM_WARNING_TOPICS; i++) {
-        if (found[i].message.reason[0] == '\0')
-            continue;
-
-        Kmw__Warning *warning = out->warnings[out->n_warnings++];
-        warning->topic = (char *)found[i].topic;
-        warning->message = found[i].message.reason;
-        warning->remedy = (char *)found[i].remedy;
-    }
-
-    return true;
+    km_service_find(call->service, &(struct km_findings){put_finding, &list});
+    return !list.has_failed;
 }
 
 static enum km_flow execute_status(struct km_call *call)
@@ -224,7 +249,7 @@ static enum km_flow execute_status(struct km_call *call)
     for (size_t i = 0; i < out.n_servers; i++)
         put_member(list[i], &members->list[i]);
 
-    KM_CHECK_MEMORY(call, put_history_and_keys(call, &out) && put_warnings(call, &out));
+    KM_CHECK_MEMORY(call, put_history_and_keys(call, &out) && put_findings(call, &out));
 
     return km_call_reply(call, &out.base);
 }
