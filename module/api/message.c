@@ -2,14 +2,13 @@
  *
  * Message-based encryption and decryption (PKCS#11 v3.2 5.9, 5.11): several messages under one
  * key, each with its own IV, tag and associated data. The parts of a message are buffered and
- * sent in one request, so no plaintext is released before its tag is verified. An error ends the
+ * processed together, so no plaintext is released before its tag is verified. An error ends the
  * current message but not the operation. Runs under the session's lock.
  */
 #include "module/api/guard.h"
 #include "module/core/cipher.h"
 #include "module/core/message_param.h"
 #include "module/core/operation_init.h"
-#include "module/core/remote.h"
 
 static bool is_encrypting(const struct km_operation *op)
 {
@@ -24,8 +23,7 @@ static CK_RV check_len(const struct km_operation *op, size_t declared, size_t le
     return is_valid ? CKR_OK : km_cipher_length_error(op);
 }
 
-/* Encrypts op->text on a server, and returns the ciphertext, the tag and any IV that the server
- * generated. */
+/* Encrypts op->text, and returns the ciphertext, the tag and any IV that a server generated. */
 static CK_RV encrypt_text(struct km_session *session, struct km_operation *op,
                           const struct km_message_param *param, CK_BYTE *out, CK_ULONG *out_len)
 {
@@ -34,7 +32,7 @@ static CK_RV encrypt_text(struct km_session *session, struct km_operation *op,
     size_t iv_len = op->param->generate_iv ? param->iv_len : 0;
     size_t expected_len = iv_len + len + param->tag_len;
 
-    KM_TRY(km_remote_use(session, op, op->text.data, len, false /* part */, NULL, 0, &result));
+    KM_TRY(km_cipher_compute(session, op, op->text.data, len, false /* part */, &result));
     if (iv_len > 0 && result.len > expected_len) /* an HSM chose an IV that does not fit */
         return CKR_MECHANISM_PARAM_INVALID;
     KM_REQUIRE(result.len == expected_len, CKR_DEVICE_ERROR);
@@ -44,7 +42,7 @@ static CK_RV encrypt_text(struct km_session *session, struct km_operation *op,
     return km_copy_out(result.data + iv_len, len, out, out_len);
 }
 
-/* Decrypts op->text on a server, which expects the tag after the ciphertext. */
+/* Decrypts op->text. The cipher expects the tag after the ciphertext. */
 static CK_RV decrypt_text(struct km_session *session, struct km_operation *op,
                           const struct km_message_param *param, CK_BYTE *out, CK_ULONG *out_len)
 {
@@ -53,7 +51,7 @@ static CK_RV decrypt_text(struct km_session *session, struct km_operation *op,
 
     KM_TRY(km_buffer_add(&op->text, param->tag, param->tag_len, SIZE_MAX));
     CK_RV rv =
-        km_remote_use(session, op, op->text.data, op->text.len, false /* part */, NULL, 0, &result);
+        km_cipher_compute(session, op, op->text.data, op->text.len, false /* part */, &result);
     KM_REQUIRE(rv != CKR_ENCRYPTED_DATA_INVALID, CKR_AEAD_DECRYPT_FAILED);
     KM_TRY(rv);
 

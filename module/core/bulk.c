@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Local encryption and decryption with session keys that are extractable and not sensitive. The
- * application may read such a key anyway, so sending bulk data to a server would only cost time.
+ * application may read such a key anyway, so sending its data to a server would only cost time.
  *
- * A server decides whether the module gets a copy of the key, for which operations, and for how
- * long (the policy's `local_use`). Every part of a message checks that lifetime. The module has no
- * thread of its own, so an expired copy is wiped by the application's next call.
+ * A server decides, for each mechanism, whether the module gets a copy of the key, for which
+ * operations, and for how long (the policy's `local_use`). Every part of a message checks that
+ * lifetime. The module has no thread of its own, so an expired copy is wiped by the application's
+ * next call.
  *
  * The copy is stored in the cached object, and is accessed only under the module lock.
  */
@@ -25,6 +26,12 @@
 #define REFUSAL_VALID_MS 1000 /* how long the module does not ask again after a refusal */
 #define WIPE_INTERVAL_MS 100  /* the least time between two searches for expired copies */
 
+/* Fetching a key is an export, which waits for the leader and for the audit log's disk. That pays
+ * for a long input, or after a few short ones that follow each other closely. */
+#define LONG_INPUT_MIN 4096 /* bytes */
+#define SHORT_CALLS_MAX 2
+#define PAUSE_MAX_MS 1000
+
 /* The key for one computation, during which another thread may wipe the object's copy. */
 struct working_key {
     uint8_t data[KEY_MAX];
@@ -40,10 +47,18 @@ static void wipe_if_expired(struct km_object_entry *object, void *now_ms)
 {
     struct km_local_key *local = &object->cached->local;
 
-    if (local->expires_ms <= *(int64_t *)now_ms)
-        km_local_key_wipe(local);
-    else if (local->value.data)
+    if (!local->value.data)
+        return;
+
+    if (local->expires_ms > *(int64_t *)now_ms) {
         next_wipe_ms = MIN(next_wipe_ms, local->expires_ms);
+        return;
+    }
+
+    /* The count of calls stays, so that a busy key is fetched again at once. */
+    km_secret_free(&local->value);
+    local->expires_ms = 0;
+    memset(local->decisions, 0, sizeof(local->decisions));
 }
 
 /* The caller holds the module lock. */
@@ -65,6 +80,15 @@ void km_bulk_wipe_expired(void)
     KM_MODULE_LOCK_GUARD();
     wipe_expired_at(now_ms);
     next_wipe_ms = MAX(next_wipe_ms, now_ms + WIPE_INTERVAL_MS);
+}
+
+void km_bulk_wipe_token(const struct km_token_entry *token)
+{
+    if (next_wipe_ms == INT64_MAX)
+        return;
+
+    KM_MODULE_LOCK_GUARD();
+    km_object_entry_each_session_object(token, wipe_if_expired, &(int64_t){INT64_MAX});
 }
 
 void km_bulk_after_fork(void)
@@ -92,38 +116,60 @@ static bool is_still_cached(const struct km_session *session, const struct km_ca
     return object && object->cached == cached;
 }
 
-/* Leaves `ret` empty unless the copy may be used for `op`. The caller holds the module lock. */
-static void read_copy(const struct km_operation *op, struct working_key *ret)
+/* Returns the decision on the mechanism of `op`, or else the one that ends first. The caller holds
+ * the module lock. */
+static struct km_local_decision *decision_for(const struct km_operation *op)
 {
-    const struct km_local_key *local = &op->key->local;
-    bool is_allowed = op->kind == KM_OP_ENCRYPT ? local->may_encrypt : local->may_decrypt;
+    struct km_local_decision *decisions = op->key->local.decisions;
+    struct km_local_decision *first = decisions;
 
-    if (!is_allowed)
-        return;
+    for (size_t i = 0; i < KM_LOCAL_DECISIONS; i++) {
+        if (decisions[i].mechanism == op->mech->type)
+            return &decisions[i];
+        if (decisions[i].expires_ms < first->expires_ms)
+            first = &decisions[i];
+    }
 
-    memcpy(ret->data, local->value.data, local->value.len);
-    ret->len = local->value.len;
+    return first;
 }
 
-/* Returns the copy that `reply` grants, or else a refusal. `reply` may be NULL. */
-static struct km_local_key copy_from(const Kmw__Reply *reply, int64_t requested_ms)
+/* Leaves `ret` empty unless `decision` permits `op`. The caller holds the module lock. */
+static void read_copy(const struct km_operation *op, const struct km_local_decision *decision,
+                      struct working_key *ret)
 {
-    struct km_local_key local = {.expires_ms = km_boot_ms() + REFUSAL_VALID_MS};
+    const struct km_secret *value = &op->key->local.value;
+    bool is_encrypt = km_operation_base_kind(op) == KM_OP_ENCRYPT;
+
+    if (!(is_encrypt ? decision->may_encrypt : decision->may_decrypt))
+        return;
+
+    memcpy(ret->data, value->data, value->len);
+    ret->len = value->len;
+}
+
+/* Stores the copy that `reply` grants, and returns that decision or else a refusal. `reply` may be
+ * NULL. The caller holds the module lock. */
+static struct km_local_decision take_copy(struct km_local_key *local, const Kmw__Reply *reply,
+                                          int64_t requested_ms)
+{
+    const struct km_local_decision refusal = {.expires_ms = km_boot_ms() + REFUSAL_VALID_MS};
 
     if (!reply || !reply->objects->local_use)
-        return local;
+        return refusal;
 
     const Kmw__LocalUse *use = reply->objects->local_use;
     const ProtobufCBinaryData *value = km_attr_value_of(reply->objects->objects[0], CKA_VALUE);
+    int64_t expires_ms = requested_ms + use->lifetime_ms;
 
-    if (!value || value->len == 0 || value->len > KEY_MAX ||
-        km_secret_new_from(&local.value, value->data, value->len) != KM_OK)
-        return local;
+    if (!value || value->len == 0 || value->len > KEY_MAX)
+        return refusal;
+    if (!local->value.data && km_secret_new_from(&local->value, value->data, value->len) != KM_OK)
+        return refusal;
 
-    local.expires_ms = requested_ms + use->lifetime_ms;
-    local.may_encrypt = use->may_encrypt;
-    local.may_decrypt = use->may_decrypt;
-    return local;
+    local->expires_ms = MAX(local->expires_ms, expires_ms);
+    next_wipe_ms = MIN(next_wipe_ms, expires_ms);
+    return (struct km_local_decision){
+        .expires_ms = expires_ms, .may_encrypt = use->may_encrypt, .may_decrypt = use->may_decrypt};
 }
 
 /* If a server refuses, the operation itself goes to a server, which then reports any error. */
@@ -134,40 +180,60 @@ static CK_RV fetch(struct km_session *session, const struct km_operation *op,
     KM_CLEANUP(km_secret_reply_freep) Kmw__Reply *reply = NULL;
 
     CK_RV rv = km_remote_get_for_local_use(session, op, &reply);
-    KM_REQUIRE(rv != CKR_DEVICE_ERROR, rv);
 
-    struct km_local_key local = copy_from(reply, requested_ms);
+    /* The end of a login is reported only once. */
+    KM_REQUIRE(rv != CKR_DEVICE_ERROR && rv != CKR_USER_NOT_LOGGED_IN, rv);
 
     KM_MODULE_LOCK_GUARD();
-    if (is_still_cached(session, op->key)) {
-        km_local_key_wipe(&op->key->local);
-        op->key->local = local;
-        next_wipe_ms = MIN(next_wipe_ms, local.expires_ms);
-        read_copy(op, ret);
-    } else {
-        km_local_key_wipe(&local);
-    }
+    if (!is_still_cached(session, op->key))
+        return CKR_OK;
 
+    struct km_local_decision *decision = decision_for(op);
+
+    *decision = take_copy(&op->key->local, reply, requested_ms);
+    decision->mechanism = op->mech->type;
+    read_copy(op, decision, ret);
     return CKR_OK;
+}
+
+/* Reads the copy if a decision is in force. Returns true if it is worth asking for one
+ * instead. The caller holds the module lock. */
+static bool use_copy(const struct km_operation *op, size_t len, struct working_key *ret)
+{
+    struct km_local_key *local = &op->key->local;
+    const struct km_local_decision *decision = decision_for(op);
+    int64_t now_ms = km_boot_ms();
+
+    if (now_ms - local->used_ms > PAUSE_MAX_MS)
+        local->n_calls = 0;
+    local->used_ms = now_ms;
+
+    if (now_ms >= decision->expires_ms)
+        return len >= LONG_INPUT_MIN || local->n_calls >= SHORT_CALLS_MAX;
+
+    if (decision->mechanism == op->mech->type)
+        read_copy(op, decision, ret);
+    return false;
 }
 
 static CK_RV get_key(struct km_session *session, const struct km_operation *op, size_t len,
                      struct working_key *ret)
 {
-    if (op->public_key || op->needs_pin || !is_readable_session_key(op->key))
+    if (op->public_key || op->needs_pin || op->param->generate_iv ||
+        !is_readable_session_key(op->key))
         return CKR_OK;
 
     km_module_lock();
-    bool is_cached = is_still_cached(session, op->key);
-    bool is_decided = km_boot_ms() < op->key->local.expires_ms;
-    if (is_cached && is_decided)
-        read_copy(op, ret);
+    bool should_fetch = is_still_cached(session, op->key) && use_copy(op, len, ret);
     km_module_unlock();
 
-    if (!is_cached || is_decided || len < KM_BULK_MIN)
-        return CKR_OK;
+    return should_fetch ? fetch(session, op, ret) : CKR_OK;
+}
 
-    return fetch(session, op, ret);
+void km_bulk_count_remote_call(const struct km_operation *op)
+{
+    KM_MODULE_LOCK_GUARD();
+    op->key->local.n_calls = MIN(op->key->local.n_calls + 1, SHORT_CALLS_MAX);
 }
 
 /* --- computing --- */
@@ -189,7 +255,7 @@ CK_RV km_bulk_crypt(struct km_session *session, const struct km_operation *op, c
                                    .key_len = key.len,
                                    .in = in,
                                    .len = len,
-                                   .is_encrypt = op->kind == KM_OP_ENCRYPT,
+                                   .is_encrypt = km_operation_base_kind(op) == KM_OP_ENCRYPT,
                                    .is_part = is_part,
                                    .out = out};
     CK_RV rv = job.algorithms ? km_symmetric_run(&job) : CKR_HOST_MEMORY;

@@ -9,12 +9,24 @@
 #include "common/util/try.h"
 #include "module/core/token_table.h"
 
-/* A server's decision on using a readable session key in the module; see bulk.c. */
-struct km_local_key {
-    int64_t expires_ms;     /* km_boot_ms; 0: there is no decision */
-    struct km_secret value; /* empty if the server refused */
+#define KM_LOCAL_DECISIONS 4 /* mechanisms with which one key can be used in the module at once */
+
+/* A server's decision on using a readable session key in the module, with one mechanism. */
+struct km_local_decision {
+    CK_MECHANISM_TYPE mechanism;
+    int64_t expires_ms; /* km_boot_ms */
     bool may_encrypt;
     bool may_decrypt;
+};
+
+/* The module's copy of such a key; see bulk.c. */
+struct km_local_key {
+    struct km_secret value; /* empty unless a decision permits its use */
+    int64_t expires_ms;     /* when the last of those decisions ends */
+    struct km_local_decision decisions[KM_LOCAL_DECISIONS];
+
+    unsigned n_calls; /* that went to a server since the last pause in the key's use */
+    int64_t used_ms;  /* km_boot_ms */
 };
 
 struct km_cached_object {
@@ -35,7 +47,7 @@ struct km_cached_object {
     struct km_local_key local; /* protected by the module lock */
 };
 
-/* Wipes the value and forgets the server's decision. */
+/* Wipes the value and forgets the server's decisions. */
 void km_local_key_wipe(struct km_local_key *local);
 
 /* Returns a copy with one reference, or NULL if out of memory. Takes ownership of `object`, also on

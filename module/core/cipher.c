@@ -24,6 +24,7 @@
 #define SEMIBLOCK 8            /* of AES key wrap */
 #define CHUNK (1024u * 1024)   /* maximum bytes per request; a multiple of every unit */
 #define ONCE_MAX (1024u << 20) /* maximum bytes per single-part call, if it can be chunked */
+#define DIRECT_AEAD_MIN 4096   /* bytes; see process_direct */
 
 /* How one part of a message determines the IV of the next. */
 enum chaining {
@@ -284,10 +285,8 @@ static void advance_iv(struct km_operation *op, const uint8_t *in, const uint8_t
     }
 }
 
-/* Processes `len` bytes, locally if bulk.c permits and otherwise on a server. `ret` must be
- * empty. */
-static CK_RV compute(struct km_session *session, struct km_operation *op, const uint8_t *in,
-                     size_t len, bool is_part, struct km_buffer *ret)
+CK_RV km_cipher_compute(struct km_session *session, struct km_operation *op, const uint8_t *in,
+                        size_t len, bool is_part, struct km_buffer *ret)
 {
     bool is_done;
 
@@ -296,6 +295,7 @@ static CK_RV compute(struct km_session *session, struct km_operation *op, const 
     if (is_done)
         return CKR_OK;
 
+    km_bulk_count_remote_call(op);
     return km_remote_use(session, op, in, len, is_part, NULL, 0, ret);
 }
 
@@ -314,7 +314,8 @@ static CK_RV process_chunk(struct km_session *session, struct km_operation *op, 
         KM_TRY(km_buffer_add(&shifted, in, len, SIZE_MAX));
     }
 
-    KM_TRY(compute(session, op, skip > 0 ? shifted.data : in, skip + len, is_part, &result));
+    KM_TRY(
+        km_cipher_compute(session, op, skip > 0 ? shifted.data : in, skip + len, is_part, &result));
     KM_REQUIRE(result.len >= skip, CKR_DEVICE_ERROR);
     if (is_part) {
         /* The next IV is read from the output, so it must be as long as the input. */
@@ -351,6 +352,10 @@ static CK_RV process_direct(struct km_session *session, struct km_operation *op,
 
     *ret_done = false;
     if (len == 0 || op->skip > 0 || !is_size_exact || !are_disjoint(in, len, out, capacity))
+        return CKR_OK;
+
+    /* A short message is copied, which is cheap and leaves `out` untouched if its tag is wrong. */
+    if (output_size == TAGGED && !is_encrypting(op) && len < DIRECT_AEAD_MIN)
         return CKR_OK;
 
     KM_REQUIRE(has_key_stream(op, len), km_cipher_length_error(op));

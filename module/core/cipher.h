@@ -20,6 +20,11 @@ CK_RV km_cipher_update(struct km_session *session, struct km_operation *op, cons
 CK_RV km_cipher_final(struct km_session *session, struct km_operation *op, CK_BYTE *out,
                       CK_ULONG *out_len);
 
+/* Processes `len` bytes into the empty buffer `ret`, locally if bulk.h permits and otherwise on a
+ * server. `is_part` means that more data follows. Errors: those of C_Encrypt and C_Decrypt. */
+CK_RV km_cipher_compute(struct km_session *session, struct km_operation *op, const uint8_t *in,
+                        size_t len, bool is_part, struct km_buffer *ret);
+
 /* Returns CKR_DATA_LEN_RANGE when encrypting and CKR_ENCRYPTED_DATA_LEN_RANGE when decrypting. */
 CK_RV km_cipher_length_error(const struct km_operation *op);
 

@@ -62,6 +62,9 @@ struct km_token_entry {
     uint64_t history;   /* the Reply.history to which `version` belongs */
     uint64_t version;   /* the latest Reply.token_version */
     int64_t version_ms; /* when a server last confirmed `version` (km_boot_ms) */
+
+    EVP_RAND_CTX *generator; /* for C_GenerateRandom; NULL before its first seed */
+    int64_t seeded_ms;       /* km_boot_ms */
 };
 
 struct km_token_table {

@@ -323,11 +323,7 @@ void loop_signal_server(int signal_number)
     while (signal_number == SIGSTOP && !is_stopped(pid))
         usleep(1000);
 
-    if (signal_number == SIGCONT) {
-        CK_SESSION_HANDLE session = loop_open(0);
-        CK_BYTE random[8];
-
-        WAIT_UNTIL(F->C_GenerateRandom(session, random, sizeof(random)) == CKR_OK);
-        OK(C_CloseSession(session));
-    }
+    /* This call always asks a server. */
+    if (signal_number == SIGCONT)
+        WAIT_UNTIL(F->C_WaitForSlotEvent(CKF_DONT_BLOCK, &(CK_SLOT_ID){0}, NULL) == CKR_NO_EVENT);
 }

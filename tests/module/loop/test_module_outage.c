@@ -62,12 +62,14 @@ static void local_operations_work_during_an_outage(void **state)
 
     (void)state;
 
+    OK(C_GenerateRandom(s, hash, 8));
     loop_signal_server(SIGSTOP);
     opened = F->C_OpenSession(loop_slot, CKF_SERIAL_SESSION, NULL, NULL, &t);
     digested = F->C_DigestInit(s, &sha256);
     if (digested == CKR_OK)
         digested = F->C_Digest(s, BYTES("text"), hash, &n);
 
+    usleep(1000 * 1000); /* the lifetime of a server's seed */
     random = F->C_GenerateRandom(s, hash, 8);
     loop_signal_server(SIGCONT);
     assert_int_equal(opened, CKR_OK);

@@ -54,12 +54,12 @@ class LocalUse(ClusterTest):
         use = objects.local_use
         return (use.lifetime_ms, use.may_encrypt, use.may_decrypt) if has_value else None
 
-    def encrypting_application(self):
+    def encrypting_application(self, part="encrypt-part"):
         """Returns an application that is in the middle of a multi-part encryption."""
         application = Application(self.cluster)
         self.addCleanup(application.close)
         application.run("login", f"unwrap-data-key {self.wrapped.hex()}")
-        application.run("begin-encryption", "encrypt-part")
+        application.run("begin-encryption", part)
         return application
 
     def audited(self, operation):
@@ -177,6 +177,26 @@ class LocalUse(ClusterTest):
             time.sleep(0.3)
             self.assertFalse(application.succeeds("encrypt-part"), change.__name__)
             self.assertFalse(application.memory_contains(self.value), change.__name__)
+
+    def test_short_calls_stop_within_the_lifetime(self):
+        self.start(lifetime("300ms"))
+        application = self.encrypting_application(part="encrypt-part 16")
+        wait_until(
+            lambda: application.run("encrypt-part 16") or application.memory_contains(self.value),
+            "the module has a copy",
+        )
+
+        self.suspend()
+        time.sleep(0.3)
+        self.assertFalse(application.succeeds("encrypt-part 16"))
+
+    def test_a_copy_serves_only_the_mechanism_for_which_it_was_granted(self):
+        self.start(lifetime("1h"))
+        application = self.encrypting_application()
+        self.suspend()
+
+        application.run("encrypt-part", "open-session", "begin-encryption AES_OFB")
+        self.assertFalse(application.succeeds("encrypt-part"))
 
     def test_any_call_wipes_an_expired_copy(self):
         self.start(lifetime("300ms"))
