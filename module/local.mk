@@ -55,6 +55,8 @@ module_libkmmodule_la_SOURCES = \
 	module/core/handle.h \
 	module/core/key_creation.c \
 	module/core/key_creation.h \
+	module/core/listing.c \
+	module/core/listing.h \
 	module/core/local.c \
 	module/core/local.h \
 	module/core/lock.c \

@@ -4,9 +4,9 @@
  *
  * Applications read attributes often, and usually twice: first the length, then the value. A
  * modifiable attribute is fetched from a server on every read, so that no application sees a
- * value older than one that another application has set. Two cases reuse the previous fetch:
- * reading a value right after its length, and reading an object that the session's search has
- * just returned.
+ * value older than one that another application has set. Three cases reuse the previous fetch:
+ * reading a value right after its length, reading an object that the session's search has just
+ * returned, and reading an object of a listing (module/core/listing.c).
  *
  * Attributes that cannot change come from the cache; at worst the object was destroyed a moment
  * ago. Secret attributes are never cached for this purpose. Runs under the session's lock.
@@ -16,6 +16,7 @@
 #include "module/api/guard.h"
 #include "module/api/shared.h"
 #include "module/core/fixed_object.h"
+#include "module/core/listing.h"
 #include "module/core/new_template.h"
 #include "module/core/remote.h"
 #include "module/core/session_object.h"
@@ -119,7 +120,7 @@ CK_RV km_object_secret_value(struct km_session *session, CK_OBJECT_HANDLE handle
     return km_buffer_add(ret, value->data, value->len, SIZE_MAX);
 }
 
-/* True in the two cases that the top of the file describes. */
+/* True in the three cases that the top of the file describes. */
 static bool may_reuse_fetch(const struct km_session *session, CK_OBJECT_HANDLE handle,
                             bool wants_values)
 {
@@ -128,6 +129,8 @@ static bool may_reuse_fetch(const struct km_session *session, CK_OBJECT_HANDLE h
 
     if (!object || object->token != session->token || object->session != KM_SESSION_NONE)
         return false;
+    if (km_listing_is_current(object))
+        return true;
 
     const struct km_cached_object *cached = object->cached;
     return cached && cached->token_version == session->token->version &&

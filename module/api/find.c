@@ -12,6 +12,7 @@
 #include "module/api/guard.h"
 #include "module/api/shared.h"
 #include "module/core/fixed_object.h"
+#include "module/core/listing.h"
 #include "module/core/new_template.h"
 #include "module/core/remote.h"
 #include "module/core/session_object.h"
@@ -80,6 +81,7 @@ static CK_RV begin(struct km_session *session, const CK_ATTRIBUTE *attrs, CK_ULO
     bool is_on_token = token_attr && token_attr->value.data[0] != 0;
     find->has_more_remote = !token_attr || is_on_token;
     find->page = PAGE_FIRST;
+    km_listing_begin(session);
     find->has_more_aliases = !is_on_token;
     KM_TRY(km_fixed_objects_find(session));
     return is_on_token ? CKR_OK : add_session_objects(session, false /* aliases */);
@@ -122,6 +124,7 @@ static CK_RV take_page(struct km_session *session, Kmw__Reply *reply)
     }
 
     find->has_more_remote = page->more && page->n_objects > 0;
+    km_listing_add_page(session, reply->token_version);
     return CKR_OK;
 }
 
@@ -138,9 +141,20 @@ static CK_RV fetch(struct km_session *session)
     KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS,
                           &reply));
     find->n_handles = find->n_returned = 0; /* the previous page has been returned completely */
-    if (find->page < KM_FIND_PAGE_MAX)
-        find->page *= 2;
+    find->page = KM_FIND_PAGE_MAX;
     return take_page(session, reply);
+}
+
+static CK_RV add_token_objects(struct km_session *session)
+{
+    struct km_find *find = &session->find;
+    CK_OBJECT_HANDLE listed = find->has_after ? CK_INVALID_HANDLE : km_listing_find(session);
+
+    if (listed == CK_INVALID_HANDLE)
+        return fetch(session);
+
+    find->has_more_remote = false;
+    return km_find_add(find, listed);
 }
 
 CK_RV C_FindObjects(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE_PTR phObject,
@@ -157,7 +171,7 @@ CK_RV C_FindObjects(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE_PTR phObject,
         if (find->n_returned < find->n_handles)
             phObject[n++] = find->handles[find->n_returned++];
         else if (find->has_more_remote)
-            find->error = fetch(session);
+            find->error = add_token_objects(session);
         else if (find->has_more_aliases)
             find->error = add_aliases(session);
         else

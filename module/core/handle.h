@@ -14,10 +14,7 @@
 #include <pthread.h>
 
 /* The number of token objects whose attributes are cached. */
-#define KM_CACHED_OBJECTS_MAX 4096
-
-/* How long the module trusts a server's report of a token's version or an object's existence. */
-#define KM_CACHE_VALID_MS 1000
+#define KM_CACHED_OBJECTS_MAX 16384
 
 /* The owning session of token objects, and of the objects that every token has (fixed_object.h). */
 #define KM_SESSION_NONE 0
@@ -38,6 +35,10 @@ struct km_object_entry {
 
     /* For a session copy of a token object, that object, whose key state applies; otherwise 0. */
     CK_OBJECT_HANDLE original;
+
+    /* The last listing that has returned the object, and a hash of its label at that time. */
+    struct km_listing_mark listed;
+    unsigned label_hash;
 
     UT_hash_handle hh;    /* in the table by handle */
     UT_hash_handle hh_id; /* in token->objects_by_id */
@@ -104,6 +105,8 @@ struct km_find {
     uint8_t after[KM_ID_LEN]; /* the pagination cursor: the id of the last token object */
     bool has_after;
     uint32_t page; /* the number of objects to request next */
+
+    struct km_listing listing;
 };
 
 /* Frees the search's memory and makes it inactive. */

@@ -16,6 +16,7 @@
 #include "common/util/fork_barrier.h"
 #include "common/util/log.h"
 #include "module/core/check.h"
+#include "module/core/listing.h"
 #include "module/core/token_list.h"
 
 #include <assert.h>
@@ -126,7 +127,10 @@ static void note_version(struct km_token_entry *token, Kmw__Reply *reply)
     if (reply->token_version >= token->version || reply->history != token->history) {
         token->history = reply->history;
         token->version = reply->token_version;
-        token->version_ms = km_boot_ms();
+
+        /* A client that is only refused must not go on with what it has cached. */
+        if (reply->rv == CKR_OK)
+            token->version_ms = km_boot_ms();
     }
 }
 
@@ -406,6 +410,8 @@ CK_RV km_remote_call(struct km_token_entry *token, Kmw__Request *request, enum k
     CK_RV rv = send_by_kind(token, request, kind, expected, ret);
     if (rv != CKR_OK)
         km_session_note_failure();
+    if (token && kind == KM_REMOTE_CHANGE) /* after a failure, the outcome may be unknown */
+        km_listing_note_change(token);
     if (may_change_flags(token, request, rv))
         km_tokens_invalidate();
     return rv;
@@ -519,15 +525,13 @@ enum age {
 static bool is_current(const struct km_token_entry *token, const struct km_cached_object *cached,
                        enum age age)
 {
-    int64_t now = km_boot_ms();
-    bool is_confirmed =
-        cached->token_version == token->version && now - token->version_ms < KM_CACHE_VALID_MS;
+    bool is_confirmed = km_token_entry_is_unchanged(token, cached->token_version);
 
     switch (age) {
     case AGE_ANY:
         return true;
     case AGE_KNOWN_TO_EXIST:
-        return is_confirmed || now - cached->read_ms < KM_CACHE_VALID_MS;
+        return is_confirmed || km_boot_ms() - cached->read_ms < KM_CACHE_VALID_MS;
     case AGE_SAME_VERSION:
         return is_confirmed;
     case AGE_NONE:

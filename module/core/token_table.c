@@ -25,6 +25,11 @@ CK_USER_TYPE km_token_entry_user(const struct km_token_entry *token)
     return km_token_entry_uses_waiver(token) ? CKU_USER : token->login.user;
 }
 
+bool km_token_entry_is_unchanged(const struct km_token_entry *token, uint64_t version)
+{
+    return version == token->version && km_boot_ms() - token->version_ms < KM_CACHE_VALID_MS;
+}
+
 void km_login_drop(struct km_token_entry *token)
 {
     km_wipe(token->login.ticket, token->login.ticket_len);

@@ -21,6 +21,9 @@
  * tokens. They count their slots from 1. */
 #define KM_SLOT_NOT_OFFERED 0x7fffffffUL
 
+/* How long the module trusts a server's report of a token's version or an object's existence. */
+#define KM_CACHE_VALID_MS 1000
+
 /* A login. The ticket is issued by a server and proves the login to every server. */
 struct km_login_state {
     CK_USER_TYPE user; /* CKU_SO, CKU_USER or KM_USER_NONE */
@@ -36,6 +39,20 @@ struct km_login_state {
 struct km_mechanism_list {
     Kmw__MechanismInfo **list;
     size_t n;
+};
+
+/* Identifies a listing; see listing.c. */
+struct km_listing_mark {
+    uint64_t number;    /* counts the searches of this process; 0: none */
+    int64_t expires_ms; /* km_boot_ms */
+};
+
+struct km_listing {
+    struct km_listing_mark mark;
+    CK_USER_TYPE user;      /* who was logged in */
+    uint64_t token_version; /* of its first page */
+    size_t n_objects;
+    Kmw__Template *template; /* owned; only in a token's entry */
 };
 
 struct km_object_entry;
@@ -63,6 +80,9 @@ struct km_token_entry {
     uint64_t version;   /* the latest Reply.token_version */
     int64_t version_ms; /* when a server last confirmed `version` (km_boot_ms) */
 
+    struct km_listing listing;      /* the last complete one */
+    uint64_t last_outdated_listing; /* the last that began before a change by this process */
+
     EVP_RAND_CTX *generator; /* for C_GenerateRandom; NULL before its first seed */
     int64_t seeded_ms;       /* km_boot_ms */
 };
@@ -85,6 +105,9 @@ struct km_token_entry *km_token_table_find(CK_SLOT_ID slot);
 /* True if the token was listed before, but is not in the latest list: it has been deleted, or this
  * identity may no longer see it. */
 bool km_token_entry_is_absent(const struct km_token_entry *token);
+
+/* True if a server has confirmed within KM_CACHE_VALID_MS that the token has `version`. */
+bool km_token_entry_is_unchanged(const struct km_token_entry *token, uint64_t version);
 
 /* Updates the table from a server's list, takes ownership of the TokenInfos in `list`, and records
  * slot events. Errors: CKR_DEVICE_ERROR for a malformed list, CKR_HOST_MEMORY. */

@@ -70,3 +70,23 @@ class RepeatedCalls(Commands):
             os._exit(os.write(writer, self._random(16)) != 16)
         own = self._random(16)
         require(os.waitpid(pid, 0)[1] == 0 and os.read(reader, 16) != own)
+
+    def find_all(self):
+        self.found = self.session.find({})
+
+    def read_labels(self, *expected):
+        """Fails unless the objects that were found have these labels, and perhaps others."""
+        labels = {self.session.attributes(handle, ["LABEL"])["LABEL"] for handle in self.found}
+        require(labels >= {label.encode() for label in expected})
+
+    def find_label(self, label, count=1):
+        found = self.session.find({"LABEL": label.encode()})
+        require(len(found) == int(count))
+        self.key = found and found[0]
+
+    def set_label(self, label):
+        self.session.call("SetAttributeValue", self.key, {"LABEL": label.encode()})
+
+    def create_data(self, label):
+        template = {"CLASS": ck.CKO_DATA, "TOKEN": True, "LABEL": label.encode()}
+        self.session.new_object("CreateObject", template)

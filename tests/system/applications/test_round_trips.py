@@ -1,10 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """The module's round trips do not grow with an application's work."""
 
+import os
+import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
-from fixture import ClusterTest
+import pytest
+
+from fixture import ClusterTest, ck, made
 from fixture.application import Application
+from fixture.child import MODULE
+from fixture.environment import TIMEOUT_S
 from fixture.forwarder import Forwarder
 
 from .repeated_calls import RepeatedCalls
@@ -65,3 +72,83 @@ class ShortCalls(RoundTripTest):
         self.assertGreater(self.cluster.count_requests()["random"], 0)
         self.assert_at_most(1, "generate-random 1 1000000")
         self.application.run("compare-random-with-child")
+
+
+class Listing(RoundTripTest):
+    def fill(self, n_objects, **attributes):
+        """Returns the objects, whose labels are their numbers."""
+
+        def create(numbers):
+            user = self.user.clone()
+            template = {"CLASS": ck.CKO_DATA, "TOKEN": True} | attributes
+            return [made(user.create(LABEL=b"%d" % i, **template)) for i in numbers]
+
+        with ThreadPoolExecutor(8) as pool:
+            shares = list(pool.map(create, (range(i, n_objects, 8) for i in range(8))))
+        return [shares[i % 8][i // 8] for i in range(n_objects)]
+
+    def test_reading_and_finding_listed_objects_needs_no_server(self):
+        def list_token():
+            self.application.run("find-all", "read-labels 0 299")
+            self.application.run(*(f"find-label {i}" for i in range(300)))
+
+        self.start()
+        self.fill(300)
+        self.assert_at_most(5, list_token)
+
+    @pytest.mark.no_sanitizer
+    @pytest.mark.program("p11tool")
+    def test_p11tool_lists_public_keys_in_a_few_round_trips(self):
+        def list_token():
+            done = subprocess.run(
+                ["p11tool", "--provider", MODULE, "--list-all", "pkcs11:token=shared"],
+                env=os.environ | {"KEYMOOT_CONF": str(self.application.config)},
+                capture_output=True,
+                timeout=TIMEOUT_S,
+            )
+            self.assertEqual(done.stdout.count(b"Public key (EC/ECDSA-SECP256R1)"), 40, done.stderr)
+
+        self.start()
+        for i in range(40):
+            names = {"TOKEN": True, "LABEL": b"%d" % i, "ID": bytes([i])}
+            self.user.generate_ec(public=names, **names)
+        self.assert_at_most(10, list_token)
+
+    def test_a_process_sees_its_own_changes_at_once(self):
+        self.start()
+        self.fill(20)
+
+        self.application.run("find-all", "find-label 1", "set-label new", "read-labels new")
+        self.application.run("find-label 1 0", "find-label new")
+        self.application.run("find-all", "create-data 2", "find-label 2 2")
+        self.application.run("find-all", "find-label 3", "destroy-private-key", "find-label 3 0")
+
+    def test_other_changes_are_seen_within_a_second(self):
+        self.start()
+        objects = self.fill(20, PRIVATE=True)
+        hide = "format: 1\nrules: [{id: a, who: [operator/*, officer/*, auditor/*], allow: all}]\n"
+        changes = [
+            (lambda: self.assert_ok(self.user.set(objects[0], LABEL=b"new")), "read-labels new"),
+            (lambda: self.assert_ok(self.user.destroy(objects[1])), "find-label 1 0"),
+        ]
+
+        for change, check in changes:
+            self.application.run("find-all")
+            change()
+            time.sleep(1)
+            self.application.run(check)
+
+        self.application.run("find-all", "logout", "find-label 2 0", "login", "find-all")
+        self.cluster.apply_policy(hide)
+        time.sleep(1)
+        for command in 2 * ["find-label 2", "read-labels 2"]:
+            self.assertFalse(self.application.succeeds(command), command)
+
+    def test_a_strict_token_is_read_from_a_server(self):
+        self.start()
+        objects = self.fill(20)
+        self.assert_ok(self.cluster.officer(self.user.token).call(token_set={"is_strict": True}))
+
+        self.application.run("reinitialize", "login", "find-all")
+        self.assert_ok(self.user.set(objects[0], LABEL=b"new"))
+        self.application.run("read-labels new")

@@ -1,0 +1,27 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Reuse of the objects that a listing has returned. Every function takes the module lock, unless
+ * stated otherwise.
+ */
+#pragma once
+
+#include "module/core/handle.h"
+
+/* Prepares the session's search, which has just begun, to become a listing. */
+void km_listing_begin(struct km_session *session);
+
+/* Records the page that the session's search has just received, whose handles are in
+ * session->find. `token_version` is the reply's. */
+void km_listing_add_page(struct km_session *session, uint64_t token_version);
+
+/* Ends the reuse of everything that was listed so far, because this process may have changed the
+ * token. */
+void km_listing_note_change(struct km_token_entry *token);
+
+/* True if `object` is from a listing, and any of its cached attributes may be returned. The caller
+ * holds the module lock. */
+bool km_listing_is_current(const struct km_object_entry *object);
+
+/* Returns the only token object that matches the session's search, if a listing shows that.
+ * Otherwise returns CK_INVALID_HANDLE, and a server must search. */
+CK_OBJECT_HANDLE km_listing_find(const struct km_session *session);
