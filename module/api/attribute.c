@@ -81,6 +81,22 @@ static CK_RV copy_attributes(const struct km_cached_object *cached, const Kmw__O
     return rv;
 }
 
+/* Answers a query for the length of a readable session key's value, which is no secret. That saves
+ * an export for each derived key. Returns false for any other template. */
+static bool copy_value_len(const struct km_cached_object *cached, CK_ATTRIBUTE *template,
+                           CK_ULONG count)
+{
+    const Kmw__Object *object = cached->object;
+    CK_ULONG len = km_attr_ulong(object->attrs, object->n_attrs, CKA_VALUE_LEN, 0);
+
+    if (count != 1 || template->type != CKA_VALUE || template->pValue || cached->is_token ||
+        cached->class != CKO_SECRET_KEY || len == 0)
+        return false;
+
+    template->ulValueLen = len;
+    return true;
+}
+
 /* As copy_attributes, including the sealed attributes. They are fetched for this call and then
  * wiped. */
 static CK_RV copy_with_secrets(struct km_session *session, const struct km_cached_object *cached,
@@ -174,10 +190,12 @@ static CK_RV get_attributes(struct km_session *session, CK_OBJECT_HANDLE handle,
 
     for (CK_ULONG i = 0; i < count; i++)
         wants_secrets |= must_fetch_secret(cached, template[i].type);
-    if (wants_secrets)
-        rv = copy_with_secrets(session, cached, template, count);
-    else
+    if (!wants_secrets)
         rv = copy_attributes(cached, cached->object, template, count);
+    else if (copy_value_len(cached, template, count))
+        rv = CKR_OK;
+    else
+        rv = copy_with_secrets(session, cached, template, count);
 
     /* A call that the application will repeat belongs to the same export, and to its approval. */
     bool will_be_repeated = !wants_values || rv == CKR_BUFFER_TOO_SMALL || rv == CKR_DEVICE_ERROR;

@@ -4,11 +4,13 @@
 import os
 import struct
 
+from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from fixture.commands import Commands, require
-from fixture.cryptoki import buffer, ck, mechanism, sized
+from fixture.cryptoki import P256_OID, buffer, ck, mechanism, sized
 
 VALUE = bytes(range(32))
 IV = bytes(12)
@@ -51,6 +53,19 @@ class RepeatedCalls(Commands):
             result = self.session.output("EncryptMessage", *start, *sized(text))
             require(result + bytes(tag) == AESGCM(VALUE).encrypt(IV, text, None))
             require(self.session.output("DecryptMessage", *start, *sized(result)) == text)
+
+    def derive_secret(self):
+        """Reads the length of an ECDH secret, and then its value."""
+        own = {"EC_PARAMS": P256_OID}
+        _, private = self.session.generate_pair("EC_KEY_PAIR_GEN", own, {"DERIVE": True})
+        peer = ec.generate_private_key(ec.SECP256R1()).public_key()
+        point = peer.public_bytes(Encoding.X962, PublicFormat.UncompressedPoint)
+
+        ecdh = mechanism("ECDH1_DERIVE", (ck.CKD_NULL, 0, None, len(point), point))
+        template = {"CLASS": ck.CKO_SECRET_KEY, "KEY_TYPE": ck.CKK_GENERIC_SECRET}
+        template |= {"SENSITIVE": False, "EXTRACTABLE": True}
+        secret = self.session.new_object("DeriveKey", ecdh, private, template)
+        require(len(self.session.attributes(secret, ["VALUE"])["VALUE"]) == 32)
 
     def _random(self, length):
         result = buffer(bytes(length))

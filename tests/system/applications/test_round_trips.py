@@ -65,6 +65,12 @@ class ShortCalls(RoundTripTest):
         self.assertEqual(self.count("encrypt-in-parts 10"), 10)
         self.assertEqual(self.cluster.final_audit_records("object.export"), [])
 
+    def test_a_derived_secret_is_exported_once(self):
+        self.start()
+
+        self.application.run("derive-secret")
+        self.assertEqual(len(self.cluster.final_audit_records("object.export")), 1)
+
     def test_random_bytes_need_only_a_seed_and_never_repeat(self):
         self.start()
 
