@@ -323,6 +323,8 @@ common_libkmcommon_la_SOURCES = \
 	common/wire/sp.h \
 	common/wire/statement.c \
 	common/wire/statement.h \
+	common/wire/streaming.c \
+	common/wire/streaming.h \
 	common/wire/timers.h \
 	common/wire/tls.c \
 	common/wire/tls_key.c \

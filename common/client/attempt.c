@@ -20,6 +20,7 @@
 #include "common/util/secret.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
+#include "common/wire/streaming.h"
 #include "common/wire/timers.h"
 
 #include <errno.h>
@@ -75,6 +76,28 @@ static enum km_err receive_part(struct km_conn *conn, int64_t until, const uint8
     return km_channel_open(conn->channel, frame, len, ret, ret_len, ret_has_more);
 }
 
+static enum km_err await_acknowledgment(struct km_conn *conn, int64_t until)
+{
+    const uint8_t *part;
+    size_t len;
+    bool has_more;
+
+    KM_TRY(receive_part(conn, until, &part, &len, &has_more));
+    return len != 0 || has_more ? KM_ERR_PROTO : KM_OK;
+}
+
+static bool is_long(const struct km_outgoing_request *call)
+{
+    return call->len > KM_PART_MAX;
+}
+
+/* Returns when an attempt that was to end at `until` ends, given that a part has just been
+ * transferred. A long request that makes progress is not begun again elsewhere. */
+static int64_t after_progress(const struct km_outgoing_request *call, int64_t until)
+{
+    return is_long(call) ? earlier(km_now_ms() + call->attempt_ms, call->deadline) : until;
+}
+
 /* Sends all parts of the request without waiting for the reply. `*ret_is_sent` is set if the
  * server may have received the last part. */
 static enum km_err send_request(struct km_outgoing_request *call, struct km_conn *conn,
@@ -85,14 +108,15 @@ static enum km_err send_request(struct km_outgoing_request *call, struct km_conn
     *ret_is_sent = false;
     call->has_reconnected |= conn->idle_since_ms == 0; /* it has never been in the pool */
     for (; call->len - at > KM_PART_MAX; at += KM_PART_MAX) {
-        const uint8_t *part;
-        size_t len;
-        bool has_more;
         KM_TRY(send_part(conn, call->bytes + at, KM_PART_MAX, true /* has_more */, until));
-        KM_TRY(receive_part(conn, until, &part, &len, &has_more));
+        if (km_streaming_needs_acknowledgment(conn->channel, at == 0))
+            KM_TRY(await_acknowledgment(conn, until));
 
-        if (len != 0 || has_more)
-            return KM_ERR_PROTO;
+        /* The connection works. A busy server may keep its receive window closed for a while, which
+         * that limit would take for a failure. */
+        if (at == 0)
+            km_sp_limit_ack_wait(&conn->sp, false);
+        until = after_progress(call, until);
     }
 
     /* Even if sending fails, the kernel may have accepted every byte. */
@@ -155,8 +179,9 @@ static enum km_err join_part(struct joined_parts *joined, const uint8_t *part, s
 }
 
 /* Given the first part of a reply, receives the remaining parts and unpacks it. */
-static enum km_err receive_whole_reply(struct km_conn *conn, int64_t until, const uint8_t *part,
-                                       size_t part_len, bool has_more, Kmw__Reply **ret)
+static enum km_err receive_whole_reply(const struct km_outgoing_request *call, struct km_conn *conn,
+                                       int64_t until, const uint8_t *part, size_t part_len,
+                                       bool has_more, Kmw__Reply **ret)
 {
     KM_CLEANUP(joined_parts_fini) struct joined_parts joined = {0};
 
@@ -164,9 +189,15 @@ static enum km_err receive_whole_reply(struct km_conn *conn, int64_t until, cons
         return unpack(part, part_len, ret);
 
     KM_TRY(join_part(&joined, part, part_len));
-    while (has_more) {
-        KM_TRY(send_part(conn, NULL, 0, false, until)); /* the acknowledgment */
-        KM_TRY(receive_part(conn, until, &part, &part_len, &has_more));
+    for (bool is_first = true; has_more; is_first = false) {
+        const uint8_t *frame;
+        size_t len;
+
+        until = after_progress(call, until);
+        if (km_streaming_needs_acknowledgment(conn->channel, is_first))
+            KM_TRY(send_part(conn, NULL, 0, false, until)); /* the acknowledgment */
+        KM_TRY(km_sp_receive_next(&conn->sp, KM_FRAME_MAX, until, &frame, &len));
+        KM_TRY(km_channel_open(conn->channel, frame, len, &part, &part_len, &has_more));
         KM_TRY(join_part(&joined, part, part_len));
     }
 
@@ -338,7 +369,7 @@ static enum km_attempt_result receive_reply(struct km_outgoing_request *call, st
     if (*ret_is_late)
         return KM_ATTEMPT_RETRY;
     if (err == KM_OK)
-        err = receive_whole_reply(conn, until, part, len, has_more, &reply);
+        err = receive_whole_reply(call, conn, until, part, len, has_more, &reply);
     km_channel_wipe(conn->channel);
     if (err != KM_OK)
         return fail_connection(call, conn, err, true /* is_sent */);
@@ -351,6 +382,8 @@ static enum km_attempt_result receive_reply(struct km_outgoing_request *call, st
     memcpy(&call->server_key, peer->tls_key, sizeof(call->server_key));
     strcpy(call->server_name, peer->name);
     call->concurrency = reply->concurrency * (1 + conn->rtt_us / BATCH_US);
+    if (is_long(call))
+        km_sp_limit_ack_wait(&conn->sp, true);
     km_pool_put(call->pool, conn);
 
     enum km_attempt_result outcome = handle_verdict(call, server, reply);
@@ -678,6 +711,8 @@ enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct k
     enum km_err err = send_request(call, conn, until, &is_sent);
     if (err != KM_OK)
         return fail_connection(call, conn, err, is_sent);
+
+    until = after_progress(call, until);
     if (call->progress_id == 0)
         return await_reply(call, conn, started_ms, until, ret);
 

@@ -846,6 +846,8 @@ static enum km_err run_call(struct km_client *client, Kmw__Request *request, boo
 
     KM_TRY(prepare_call(client, &call, request));
 
+    /* A second copy of a long request would compete with the first for the client's link. */
+    call.may_hedge &= call.len <= KM_PART_MAX;
     call.timeout_ms = MIN(timeout_ms, client->conf.timeout_ms);
     call.follows_timers = client->conf.follows_timers && timeout_ms == KM_CONFIGURED_TIMEOUT;
     call.is_bystander = timeout_ms == KM_CONFIGURED_TIMEOUT && is_bystander(client, request);

@@ -9,6 +9,7 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/wire/revocation.h"
+#include "common/wire/streaming.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -288,7 +289,7 @@ static enum km_err start_connection(struct km_pool *pool, struct km_conn *conn,
     enum km_err err = km_channel_new(tls, entry.name, ticket, &conn->channel);
     km_tls_unref(tls);
     SSL_SESSION_free(ticket);
-    return err;
+    return err ? err : km_streaming_offer(conn->channel);
 }
 
 enum km_err km_pool_dial(struct km_pool *pool, unsigned server, const union km_address *address,

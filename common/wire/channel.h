@@ -9,7 +9,7 @@
  *
  *   KM_FRAME_HANDSHAKE  the handshake; a client's first frame starts with "KMT" and the version
  *   KM_FRAME_DATA       a whole protobuf message, or its last part
- *   KM_FRAME_MORE       any other part; the receiver acknowledges it with an empty DATA frame
+ *   KM_FRAME_MORE       any other part; an empty DATA frame acknowledges it, but see streaming.h
  *
  * Splitting messages keeps every nng message within KM_FRAME_MAX, before and after
  * authentication. The plaintext of DATA and MORE frames repeats the kind byte to authenticate

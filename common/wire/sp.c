@@ -291,20 +291,23 @@ static enum km_err reserve(struct km_sp *sp, size_t size)
     return KM_OK;
 }
 
-/* Reads until `*have` >= `want`. */
-static enum km_err receive_until(struct km_sp *sp, size_t want, size_t *have, int64_t deadline)
+/* Reads until `want` bytes of the message have arrived, and more only if `may_read_ahead`. */
+static enum km_err receive_until(struct km_sp *sp, size_t want, bool may_read_ahead,
+                                 int64_t deadline)
 {
-    while (*have < want) {
+    size_t end = may_read_ahead ? sp->cap : want;
+
+    while (sp->n_received < want) {
         KM_TRY(set_receive_timeout(sp, deadline));
 
         km_fork_barrier_suspend();
-        ssize_t n = recv(sp->fd, sp->buf + *have, sp->cap - *have, 0);
+        ssize_t n = recv(sp->fd, sp->buf + sp->n_received, end - sp->n_received, 0);
         km_fork_barrier_resume();
         if (n < 0 && (errno == EINTR || errno == EAGAIN))
             continue;
         if (n <= 0)
             return net_failure(sp, n < 0 ? errno : 0);
-        *have += (size_t)n;
+        sp->n_received += (size_t)n;
     }
 
     return KM_OK;
@@ -322,14 +325,14 @@ enum km_err km_sp_send(struct km_sp *sp, const uint8_t *data, size_t len, int64_
     return send_all(sp, iov, len > 0 ? 2 : 1, deadline);
 }
 
-enum km_err km_sp_receive(struct km_sp *sp, size_t reply_max, int64_t deadline, const uint8_t **ret,
-                          size_t *ret_len)
+static enum km_err receive(struct km_sp *sp, size_t reply_max, bool may_read_ahead,
+                           int64_t deadline, const uint8_t **ret, size_t *ret_len)
 {
     uint8_t id[KM_SP_ID_LEN];
 
     KM_TRY(reserve(sp, BUF_MIN));
 
-    KM_TRY(receive_until(sp, KM_SP_LENGTH_LEN, &sp->n_received, deadline));
+    KM_TRY(receive_until(sp, KM_SP_LENGTH_LEN, may_read_ahead, deadline));
 
     uint64_t len = km_sp_get_length(sp->buf);
     if (len < KM_SP_ID_LEN || len > KM_SP_ID_LEN + reply_max)
@@ -338,7 +341,7 @@ enum km_err km_sp_receive(struct km_sp *sp, size_t reply_max, int64_t deadline, 
     size_t whole = KM_SP_LENGTH_LEN + (size_t)len;
     KM_TRY(reserve(sp, whole));
 
-    KM_TRY(receive_until(sp, whole, &sp->n_received, deadline));
+    KM_TRY(receive_until(sp, whole, may_read_ahead, deadline));
 
     km_sp_put_id(id, sp->request_id);
 
@@ -349,6 +352,19 @@ enum km_err km_sp_receive(struct km_sp *sp, size_t reply_max, int64_t deadline, 
     *ret = sp->buf + KM_SP_LENGTH_LEN + KM_SP_ID_LEN;
     *ret_len = (size_t)len - KM_SP_ID_LEN;
     return KM_OK;
+}
+
+enum km_err km_sp_receive(struct km_sp *sp, size_t reply_max, int64_t deadline, const uint8_t **ret,
+                          size_t *ret_len)
+{
+    return receive(sp, reply_max, true /* may_read_ahead */, deadline, ret, ret_len);
+}
+
+enum km_err km_sp_receive_next(struct km_sp *sp, size_t reply_max, int64_t deadline,
+                               const uint8_t **ret, size_t *ret_len)
+{
+    sp->n_received = 0;
+    return receive(sp, reply_max, false /* may_read_ahead */, deadline, ret, ret_len);
 }
 
 int km_sp_wait_readable(const struct km_sp *first, const struct km_sp *second, int64_t deadline)

@@ -92,6 +92,11 @@ enum km_err km_sp_send(struct km_sp *sp, const uint8_t *data, size_t len,
 enum km_err km_sp_receive(struct km_sp *sp, size_t reply_max, int64_t deadline, const uint8_t **ret,
                           size_t *ret_len) KM_CHECKED;
 
+/* As km_sp_receive, for one of several replies to the same request. It leaves the later ones
+ * unread, and must not be called again after an error. */
+enum km_err km_sp_receive_next(struct km_sp *sp, size_t reply_max, int64_t deadline,
+                               const uint8_t **ret, size_t *ret_len) KM_CHECKED;
+
 /* Waits until one of two connections, either of which may be NULL, is readable or closed.
  * Returns 0 for `first`, 1 for `second`, or -1 at the deadline. */
 int km_sp_wait_readable(const struct km_sp *first, const struct km_sp *second, int64_t deadline);

@@ -16,6 +16,7 @@
 #include "common/util/openssl_cleanup.h"
 #include "common/util/secret.h"
 #include "common/wire/handshake.h"
+#include "common/wire/streaming.h"
 #include "common/wire/tls_key.h"
 
 #include <errno.h>
@@ -465,6 +466,7 @@ static SSL_CTX *new_context(bool is_server)
         SSL_CTX_set_session_cache_mode(ctx, SSL_SESS_CACHE_OFF);
         SSL_CTX_set_num_tickets(ctx, 1);
         SSL_CTX_set_mode(ctx, SSL_MODE_RELEASE_BUFFERS);
+        km_streaming_accept(ctx);
     } else {
         SSL_CTX_set_session_cache_mode(ctx, SSL_SESS_CACHE_CLIENT | SSL_SESS_CACHE_NO_INTERNAL);
         SSL_CTX_sess_set_new_cb(ctx, ticket_cb);

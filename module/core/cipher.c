@@ -11,6 +11,7 @@
  */
 #include "module/core/cipher.h"
 
+#include "common/crypto/mech_param.h"
 #include "common/crypto/symmetric.h"
 #include "module/core/bulk.h"
 #include "module/core/check.h"
@@ -22,7 +23,7 @@
 
 #define CHACHA20_BLOCK 64
 #define SEMIBLOCK 8            /* of AES key wrap */
-#define CHUNK (1024u * 1024)   /* maximum bytes per request; a multiple of every unit */
+#define CHUNK (8u << 20)       /* maximum bytes per request; a multiple of every unit */
 #define ONCE_MAX (1024u << 20) /* maximum bytes per single-part call, if it can be chunked */
 #define DIRECT_AEAD_MIN 4096   /* bytes; see process_direct */
 
@@ -365,6 +366,14 @@ static CK_RV process_direct(struct km_session *session, struct km_operation *op,
     return CKR_OK;
 }
 
+/* An HSM may be as slow as CFB8, for which the servers limit a request. */
+static size_t chunk_len(const struct km_operation *op)
+{
+    bool is_slow = op->mech->scheme == KM_MS_CFB8 || op->key->object->needs_hsm;
+
+    return is_slow ? KM_SLOW_CIPHER_MAX : CHUNK;
+}
+
 /* Processes `len` bytes and appends the result to `out`. `is_last` marks the end of the message. */
 static CK_RV process(struct km_session *session, struct km_operation *op, const uint8_t *in,
                      size_t len, bool is_last, struct km_buffer *out)
@@ -372,10 +381,11 @@ static CK_RV process(struct km_session *session, struct km_operation *op, const 
     if (op->public_key)
         return km_local_encrypt(op, in, len, out);
 
-    while (!is_whole(op) && len > CHUNK) {
-        KM_TRY(process_chunk(session, op, in, CHUNK, true /* part */, out));
-        in += CHUNK;
-        len -= CHUNK;
+    size_t chunk = chunk_len(op);
+    while (!is_whole(op) && len > chunk) {
+        KM_TRY(process_chunk(session, op, in, chunk, true /* part */, out));
+        in += chunk;
+        len -= chunk;
     }
 
     if (len == 0 && rule_of(op)->output_size == SAME)

@@ -19,6 +19,7 @@
 #include "common/util/log_limiter.h"
 #include "common/util/secret.h"
 #include "common/wire/message.h"
+#include "common/wire/streaming.h"
 #include "server/net/listener.h"
 #include "server/util/fair_share.h"
 
@@ -235,8 +236,11 @@ static bool seal(struct connection *conn, const uint8_t *data, size_t len, bool 
     return false;
 }
 
-static void send_reply_part(struct connection *conn, const struct km_pipe_header *header)
+/* The first part answers the request. Each later one follows an acknowledgment or, with streaming,
+ * the previous part. */
+static void send_reply_part(void *arg, const struct km_pipe_header *header)
 {
+    struct connection *conn = arg;
     struct km_client_listener *listener = conn->owner;
     const uint8_t *part = conn->reply_data + conn->reply_sent;
     const uint8_t *frame;
@@ -244,6 +248,8 @@ static void send_reply_part(struct connection *conn, const struct km_pipe_header
     size_t left = conn->reply_len - conn->reply_sent;
     size_t len = MIN(left, KM_PART_MAX);
     bool has_more = len < left;
+    bool is_followed =
+        has_more && !km_streaming_needs_acknowledgment(conn->channel, conn->reply_sent == 0);
     bool is_sealed = seal(conn, part, len, has_more, &frame, &frame_len);
 
     conn->reply_sent += len;
@@ -253,7 +259,9 @@ static void send_reply_part(struct connection *conn, const struct km_pipe_header
     /* Clean up first: once the frame is sent, another thread may get the next request. */
     if (!has_more)
         drop_reply(conn);
-    if (is_sealed)
+    if (is_sealed && is_followed)
+        km_pipe_send_more(conn->pipe, header, frame, frame_len, send_reply_part);
+    else if (is_sealed)
         km_pipe_send(conn->pipe, header, frame, frame_len);
 }
 
@@ -603,7 +611,8 @@ static void on_request_part(struct connection *conn, const struct km_pipe_header
                             const uint8_t *data, size_t len, bool has_more)
 {
     struct km_client_listener *listener = conn->owner;
-    bool is_multipart = has_more || conn->request_data || conn->refusal;
+    bool is_first = !conn->request_data && !conn->refusal;
+    bool is_multipart = has_more || !is_first;
 
     /* A client that times out closes the connection, and its next handshake adds to the load. */
     if (km_pipe_is_overdue(conn->pipe))
@@ -621,7 +630,9 @@ static void on_request_part(struct connection *conn, const struct km_pipe_header
         km_admission_set_deadline(&listener->admission, &conn->entry,
                                   has_more ? km_now_ms() + PART_TIMEOUT_MS : 0);
 
-    if (has_more) {
+    if (has_more && !km_streaming_needs_acknowledgment(conn->channel, is_first)) {
+        km_pipe_skip_reply(conn->pipe);
+    } else if (has_more) {
         if (seal(conn, NULL, 0, false /* has_more */, &data, &len))
             km_pipe_send(conn->pipe, header, data, len);
     } else if (conn->refusal && conn->identity.is_workload && is_revoked(conn)) {

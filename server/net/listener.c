@@ -74,6 +74,7 @@ struct km_pipe {
     size_t message_len; /* of the complete message at the start of `in`, with its prefix; or 0 */
     struct km_pipe_header header;
     const char *violation;
+    km_pipe_sender send_next; /* if set, it takes the place of the next message */
 
     pthread_mutex_t lock; /* protects the fields below */
     enum { IDLE, IN_PROGRESS, SENDING } state;
@@ -192,6 +193,20 @@ void km_pipe_send(struct km_pipe *pipe, const struct km_pipe_header *header, con
     pthread_mutex_unlock(&pipe->lock);
 }
 
+void km_pipe_send_more(struct km_pipe *pipe, const struct km_pipe_header *header,
+                       const uint8_t *frame, size_t len, km_pipe_sender send_next)
+{
+    pipe->send_next = send_next;
+    km_pipe_send(pipe, header, frame, len);
+}
+
+void km_pipe_skip_reply(struct km_pipe *pipe)
+{
+    pthread_mutex_lock(&pipe->lock);
+    pipe->state = IDLE;
+    pthread_mutex_unlock(&pipe->lock);
+}
+
 static void send_greeting(struct km_pipe *pipe)
 {
     pthread_mutex_lock(&pipe->lock);
@@ -288,7 +303,8 @@ static const char *parse_input(struct km_pipe *pipe)
 /* --- receiving */
 
 /* Whether the complete message in the input was sent without waiting for the previous reply, or is
- * followed by another. Requires the pipe's lock. */
+ * followed by another. A message that fills the input buffer has nothing after it, so the large
+ * parts of a streamed request do not count. Requires the pipe's lock. */
 static bool is_pipelined(const struct km_pipe *pipe)
 {
     return !pipe->listener->conf.is_reply_optional && pipe->message_len > 0 &&
@@ -312,7 +328,7 @@ static void advance(struct km_pipe *pipe)
     bool has_ended = pipe->is_closed;
     if (has_ended) {
         is_ready = true;
-    } else if (pipe->message_len == 0) {
+    } else if (pipe->message_len == 0 && !pipe->send_next) {
         nng_iov space = {pipe->in + pipe->in_len, pipe->in_cap - pipe->in_len};
 
         (void)nng_aio_set_iov(pipe->receive_aio, 1, &space);
@@ -390,6 +406,9 @@ static void handle_ready(struct km_ready_entry *entry)
     if (is_closed(pipe)) {
         pipe->listener->events.on_end(pipe->arg, pipe->violation);
         km_pipe_unref(pipe);
+    } else if (pipe->send_next) {
+        KM_TAKE(pipe->send_next)(pipe->arg, &pipe->header);
+        advance(pipe);
     } else {
         deliver_message(pipe);
     }

@@ -7,8 +7,9 @@
  * sent the SP greeting, so it cannot count, limit or evict connections that stay silent;
  * tests/unit/test_nng_sockets.c demonstrates this.
  *
- * A pipe has one request in progress at a time, which ends with km_pipe_send or km_pipe_close. A
- * second request before then closes the pipe, unless the listener has `is_reply_optional`.
+ * A pipe has one request in progress at a time, which ends with km_pipe_send, km_pipe_skip_reply or
+ * km_pipe_close. A second request before then closes the pipe, unless the listener has
+ * `is_reply_optional`.
  */
 #pragma once
 
@@ -33,6 +34,9 @@ struct km_pipe_header {
     uint8_t bytes[KM_PIPE_HEADER_MAX];
     size_t len;
 };
+
+/* Sends a further reply to the request with this header, or closes the pipe. */
+typedef void (*km_pipe_sender)(void *pipe_arg, const struct km_pipe_header *header);
 
 struct km_listener_conf {
     const char *address;      /* host:port */
@@ -87,6 +91,15 @@ void km_listener_close(struct km_listener *listener);
  * event. Does nothing if the pipe is closed. Any thread. */
 void km_pipe_send(struct km_pipe *pipe, const struct km_pipe_header *header, const uint8_t *frame,
                   size_t len);
+
+/* As km_pipe_send, but more replies to the same request follow. Once this one has been written,
+ * `send_next` runs as the pipe's next event, on an I/O thread, unless the pipe is closed. The pipe
+ * reads nothing meanwhile. Call it only during on_message or `send_next`. */
+void km_pipe_send_more(struct km_pipe *pipe, const struct km_pipe_header *header,
+                       const uint8_t *frame, size_t len, km_pipe_sender send_next);
+
+/* Ends the request in progress without a reply. Call it only during on_message. */
+void km_pipe_skip_reply(struct km_pipe *pipe);
 
 /* Moves the pipe to the group `name`. The groups take turns on the I/O threads, with the ungrouped
  * pipes as one more. Requires n_group_threads. Call it only during on_message. */

@@ -6,6 +6,7 @@
 #include "tests/unit/net_fixture.h"
 
 #include "common/util/clock.h"
+#include "common/wire/streaming.h"
 #include "tests/support/sp_exchange.h"
 
 #include <arpa/inet.h>
@@ -454,7 +455,8 @@ int net_connect(int port, int host)
     return fd;
 }
 
-void net_raw_open(struct net_raw *raw, const char *who, const char *server, int port)
+static void open_raw(struct net_raw *raw, const char *who, const char *server, int port,
+                     bool offers_streaming)
 {
     struct sockaddr_in addr = loopback(port);
     const uint8_t *in = NULL;
@@ -480,6 +482,7 @@ void net_raw_open(struct net_raw *raw, const char *who, const char *server, int 
     }
 
     assert(km_channel_new(tls, server, NULL, &raw->channel) == KM_OK);
+    assert(!offers_streaming || km_streaming_offer(raw->channel) == KM_OK);
     km_tls_unref(tls);
 
     for (;;) {
@@ -489,6 +492,16 @@ void net_raw_open(struct net_raw *raw, const char *who, const char *server, int 
         assert(sp_exchange(&raw->sp, out, out_len, KM_FRAME_MAX, km_now_ms() + WAIT_TIMEOUT_MS, &in,
                            &in_len) == KM_OK);
     }
+}
+
+void net_raw_open(struct net_raw *raw, const char *who, const char *server, int port)
+{
+    open_raw(raw, who, server, port, false /* offers_streaming */);
+}
+
+void net_raw_open_streaming(struct net_raw *raw, const char *who, const char *server, int port)
+{
+    open_raw(raw, who, server, port, true /* offers_streaming */);
 }
 
 void net_raw_send(struct net_raw *raw, const char *data, size_t len)

@@ -117,6 +117,9 @@ struct net_raw {
 /* Connects with the certificate `who`, or none for NULL, and expects the server name `server`. */
 void net_raw_open(struct net_raw *raw, const char *who, const char *server, int port);
 
+/* As net_raw_open, with an offer of streaming. */
+void net_raw_open_streaming(struct net_raw *raw, const char *who, const char *server, int port);
+
 /* Sends one request without waiting for a reply. */
 void net_raw_send(struct net_raw *raw, const char *data, size_t len);
 

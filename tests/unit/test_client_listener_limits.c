@@ -139,6 +139,29 @@ static void unfinished_requests_use_only_their_identitys_share(void **state)
     assert_served("app");
 }
 
+static void a_streamed_request_uses_only_its_identitys_share(void **state)
+{
+    static const uint8_t zeros[KM_PART_MAX];
+    struct net_raw *raw = &connections[n_connections++];
+
+    (void)state;
+    net_raw_open_streaming(raw, "app", "a", server.port);
+    send_parts(raw, 1, false /* is_complete */);
+
+    for (size_t sent = 0; sent < BUFFER_BYTES; sent += sizeof(zeros)) {
+        const uint8_t *frame;
+        size_t len;
+
+        assert_int_equal(km_channel_seal(raw->channel, zeros, sizeof(zeros), true, &frame, &len),
+                         KM_OK);
+        assert_int_equal(km_sp_send(&raw->sp, frame, len, km_now_ms() + TIMEOUT_MS), KM_OK);
+    }
+
+    send_parts(raw, 1, true /* is_complete */);
+    assert_reply(KMW__REPLY__VERDICT__BUSY, "message buffers");
+    assert_served("other");
+}
+
 static void operators_have_their_own_buffers(void **state)
 {
     (void)state;
@@ -246,6 +269,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(unread_replies_use_only_their_identitys_share),
         TEST(unfinished_requests_use_only_their_identitys_share),
+        TEST(a_streamed_request_uses_only_its_identitys_share),
         TEST(operators_have_their_own_buffers),
         TEST(idle_connections_use_only_their_identitys_share),
         TEST(connections_stay_below_the_open_file_limit),

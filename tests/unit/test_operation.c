@@ -105,7 +105,7 @@ static void multi_part_results_match_single_part_results(void **state)
 static void a_long_message_is_sent_in_chunks(void **state)
 {
     CK_OBJECT_HANDLE key = fake_find(session, CKO_SECRET_KEY);
-    size_t len = 3u * 1024 * 1024 + 5;
+    size_t len = 17u * 1024 * 1024 + 5;
     size_t expected_len;
     uint8_t *in = filled(len);
     uint8_t *out = malloc(len + 64);
@@ -119,7 +119,7 @@ static void a_long_message_is_sent_in_chunks(void **state)
     assert_int_equal(C_Encrypt(session, in, len, out, &n), CKR_OK);
     assert_int_equal(n, expected_len);
     assert_memory_equal(out, expected, n);
-    assert_true(fake.use_len_max <= 1024u * 1024);
+    assert_true(fake.use_len_max <= 8u * 1024 * 1024);
     free(in);
     free(out);
     free(expected);

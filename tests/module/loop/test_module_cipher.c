@@ -719,8 +719,8 @@ static void a_stream_may_exceed_the_buffer_limit(void **state)
         {CKM_AES_CBC, "AES-256-CBC"}, {CKM_AES_ECB, "AES-256-ECB"}, {CKM_AES_CTR, "AES-256-CTR"}};
 
     static CK_BYTE iv[16];
-    const size_t part = 3u << 20;
-    const size_t parts = 23; /* 69 MiB */
+    const size_t part = 9u << 20;
+    const size_t parts = 8; /* 72 MiB */
     CK_BYTE raw[32] = {6};
     CK_BYTE *in = calloc(1, part);
     CK_BYTE *out = malloc(part);

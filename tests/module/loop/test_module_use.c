@@ -287,7 +287,7 @@ static void a_long_message_round_trips(void **state)
     static CK_BYTE iv[16];
     CK_GCM_PARAMS gcm = {iv, 12, 96, NULL, 0, 128};
     CK_MECHANISM ms[] = {{CKM_AES_CBC_PAD, iv, 16}, {CKM_AES_GCM, &gcm, sizeof(gcm)}};
-    CK_ULONG len = 5u * 1024 * 1024 + 3;
+    CK_ULONG len = 9u * 1024 * 1024 + 3;
     CK_ULONG n;
     CK_ULONG m;
     CK_BYTE *data = malloc(len);

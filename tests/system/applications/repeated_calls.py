@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The work whose round trips test_round_trips.py counts. It runs in the application's process."""
 
+import ctypes
 import os
 import struct
 
@@ -15,6 +16,7 @@ from fixture.cryptoki import P256_OID, buffer, ck, mechanism, sized
 VALUE = bytes(range(32))
 IV = bytes(12)
 BLOCK = bytes(16)
+GCM = mechanism("AES_GCM", (IV, len(IV), 96, None, 0, 128))
 
 
 def encrypt_cbc(text):
@@ -35,12 +37,11 @@ class RepeatedCalls(Commands):
         require(result + self.session.output("EncryptFinal") == encrypt_cbc(b"".join(parts)))
 
     def alternate_mechanisms(self, count):
-        gcm = mechanism("AES_GCM", (IV, len(IV), 96, None, 0, 128))
         cbc = mechanism("AES_CBC", BLOCK)
         sealed = AESGCM(VALUE).encrypt(IV, BLOCK, None)
 
         for _ in range(int(count)):
-            require(self.session.compute("Decrypt", gcm, self.key, sealed) == BLOCK)
+            require(self.session.compute("Decrypt", GCM, self.key, sealed) == BLOCK)
             require(self.session.compute("Encrypt", cbc, self.key, BLOCK) == encrypt_cbc(BLOCK))
 
     def exchange_messages(self, count):
@@ -53,6 +54,17 @@ class RepeatedCalls(Commands):
             result = self.session.output("EncryptMessage", *start, *sized(text))
             require(result + bytes(tag) == AESGCM(VALUE).encrypt(IV, text, None))
             require(self.session.output("DecryptMessage", *start, *sized(result)) == text)
+
+    def encrypt_long(self, name, mib):
+        text = os.urandom(int(mib) << 20)
+        result = buffer(text + BLOCK)
+        length = ctypes.c_ulong(len(result))
+        is_gcm = name == "AES_GCM"
+
+        self.session.call("EncryptInit", GCM if is_gcm else mechanism(name, BLOCK), self.key)
+        self.session.call("Encrypt", *sized(text), result, length)
+        expected = AESGCM(VALUE).encrypt(IV, text, None) if is_gcm else encrypt_cbc(text)
+        require(ctypes.string_at(result, length.value) == expected)
 
     def derive_secret(self):
         """Reads the length of an ECDH secret, and then its value."""

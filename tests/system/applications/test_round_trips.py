@@ -19,13 +19,16 @@ from .repeated_calls import RepeatedCalls
 # The module renews what it reuses every second, so a slow machine needs more round trips.
 RENEWALS_PER_S = 3
 
+# A slow machine must not cause a second attempt.
+PATIENT = "timeout_ms = 120000\nattempt_timeout_ms = 60000\n"
+
 
 class RepeatingApplication(Application):
     COMMANDS = RepeatedCalls
 
 
 class RoundTripTest(ClusterTest):
-    def start(self, size=1, round_trip_ms=0):
+    def start(self, size=1, round_trip_ms=0, settings=""):
         self.cluster = cluster = self.start_cluster(size)
         self.user = cluster.new_token()
         self.links = [
@@ -33,7 +36,7 @@ class RoundTripTest(ClusterTest):
             for server in cluster.servers
         ]
 
-        self.application = RepeatingApplication(cluster)
+        self.application = RepeatingApplication(cluster, settings=settings)
         self.addCleanup(self.application.close)
         self.application.run("login")
 
@@ -158,3 +161,14 @@ class Listing(RoundTripTest):
         self.application.run("reinitialize", "login", "find-all")
         self.assert_ok(self.user.set(objects[0], LABEL=b"new"))
         self.application.run("read-labels new")
+
+
+class LongMessages(RoundTripTest):
+    def test_a_long_message_takes_a_few_round_trips_and_is_sent_once(self):
+        self.start(size=3, round_trip_ms=30, settings=PATIENT)
+        self.application.run("import-key sensitive")
+
+        for name, mib in ("AES_GCM", 16), ("AES_CBC", 16), ("AES_GCM", 64):
+            before = sum(link.n_bytes for link in self.links)
+            self.assertLessEqual(self.count(f"encrypt-long {name} {mib}"), 10, name)
+            self.assertEqual((sum(link.n_bytes for link in self.links) - before) >> 20, 2 * mib)

@@ -1,0 +1,19 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Negotiates with ALPN (RFC 7301) that the later parts of a long message follow each other
+ * without acknowledgments (docs/formats/wire.md). One thread at a time uses a channel.
+ */
+#pragma once
+
+#include "common/wire/channel.h"
+
+/* Makes the servers' channels of `ctx` accept an offer of streaming. */
+void km_streaming_accept(SSL_CTX *ctx);
+
+/* Makes a client's channel, whose handshake has not begun, offer streaming. Errors:
+ * KM_ERR_NOMEM. */
+enum km_err km_streaming_offer(struct km_channel *channel) KM_CHECKED;
+
+/* True if the receiver acknowledges a MORE frame on the open `channel`. With streaming, it does so
+ * only for the first part of a message. */
+bool km_streaming_needs_acknowledgment(const struct km_channel *channel, bool is_first_part);
