@@ -574,6 +574,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/store_table.h \
 	server/store/store_trash.h \
 	server/store/tables.def \
+	server/util/allocator.h \
 	server/util/fair_share.c \
 	server/util/fair_share.h \
 	server/util/named_counters.c \

@@ -21,6 +21,7 @@
 #include "common/wire/message.h"
 #include "common/wire/streaming.h"
 #include "server/net/listener.h"
+#include "server/util/allocator.h"
 #include "server/util/fair_share.h"
 
 #include <assert.h>
@@ -907,6 +908,7 @@ enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, 
     pthread_mutex_init(&listener->tls_lock, NULL);
     km_log_limiter_init(&listener->limiter);
     init_limits(listener);
+    km_allocator_limit_free_memory();
     listener->buffers = km_fair_share_new(conf->buffer_bytes_max, BUFFER_RESERVE);
 
     static const struct km_pipe_events events = {on_open, on_message, on_end, on_tick};

@@ -5,6 +5,7 @@
 #include "server/backend/process/sandbox.h"
 
 #include "common/util/log.h"
+#include "server/util/allocator.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -41,6 +42,7 @@ static bool restrict_process(enum km_sandbox_role role, const char *name)
 {
     static const struct rlimit none = {0, 0};
 
+    km_allocator_limit_free_memory();
     prctl(PR_SET_NAME, name);
     bool is_restricted = prctl(PR_SET_PDEATHSIG, SIGKILL) == 0 && prctl(PR_SET_DUMPABLE, 0) == 0 &&
                          setrlimit(RLIMIT_CORE, &none) == 0 && restrict_output();

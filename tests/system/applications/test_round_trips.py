@@ -2,13 +2,15 @@
 """The module's round trips do not grow with an application's work."""
 
 import os
+import re
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
-from fixture import ClusterTest, ck, made
+from fixture import ClusterTest, ck, made, wait_until
 from fixture.application import Application
 from fixture.child import MODULE
 from fixture.environment import TIMEOUT_S
@@ -172,3 +174,17 @@ class LongMessages(RoundTripTest):
             before = sum(link.n_bytes for link in self.links)
             self.assertLessEqual(self.count(f"encrypt-long {name} {mib}"), 10, name)
             self.assertEqual((sum(link.n_bytes for link in self.links) - before) >> 20, 2 * mib)
+
+    @pytest.mark.no_sanitizer
+    def test_a_server_returns_the_memory_of_long_messages(self):
+        def used_mib():
+            pids = server.process.pid, server.pid_of("keys")
+            text = "".join(Path(f"/proc/{pid}/status").read_text() for pid in pids)
+            return sum(map(int, re.findall(r"RssAnon:\s+(\d+)", text))) / 1024
+
+        self.start(settings=PATIENT)
+        (server,) = self.cluster.servers
+        before = used_mib()
+
+        self.application.run("import-key sensitive", *6 * ["encrypt-long AES_GCM 10"])
+        wait_until(lambda: used_mib() < before + 24, "the server has returned the memory")
