@@ -15,6 +15,7 @@
 #include "common/util/clock.h"
 #include "common/util/fork_barrier.h"
 #include "common/util/log.h"
+#include "module/core/bulk.h"
 #include "module/core/check.h"
 #include "module/core/listing.h"
 #include "module/core/token_list.h"
@@ -410,8 +411,13 @@ CK_RV km_remote_call(struct km_token_entry *token, Kmw__Request *request, enum k
     CK_RV rv = send_by_kind(token, request, kind, expected, ret);
     if (rv != CKR_OK)
         km_session_note_failure();
-    if (token && kind == KM_REMOTE_CHANGE) /* after a failure, the outcome may be unknown */
+
+    /* A process sees its own changes at once. After a failure, the outcome may be unknown. */
+    if (token && kind == KM_REMOTE_CHANGE) {
+        km_bulk_wipe_token(token);
         km_listing_note_change(token);
+    }
+
     if (may_change_flags(token, request, rv))
         km_tokens_invalidate();
     return rv;

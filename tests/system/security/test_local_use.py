@@ -198,6 +198,13 @@ class LocalUse(ClusterTest):
         application.run("encrypt-part", "open-session", "begin-encryption AES_OFB")
         self.assertFalse(application.succeeds("encrypt-part"))
 
+    def test_a_change_by_the_application_ends_the_copy_at_once(self):
+        self.start(lifetime("1h"))
+        application = self.encrypting_application()
+
+        application.run("destroy-secret-keys")
+        self.assertFalse(application.succeeds("encrypt-part"))
+
     def test_any_call_wipes_an_expired_copy(self):
         self.start(lifetime("300ms"))
         application = self.encrypting_application()
