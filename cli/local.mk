@@ -148,6 +148,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/envelope/io.h \
 	cli/envelope/key.c \
 	cli/envelope/key.h \
+	cli/envelope/pipeline.c \
+	cli/envelope/pipeline.h \
 	cli/envelope/rewrap.c \
 	cli/governance/alerts.c \
 	cli/governance/approval.c \

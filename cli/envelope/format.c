@@ -9,16 +9,17 @@
 #include "cli/envelope/format.h"
 
 #include "cli/core/cli.h"
+#include "cli/envelope/pipeline.h"
+#include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/sanitize.h"
+#include "common/util/sha256.h"
 #include "common/util/try.h"
 
 #include <assert.h>
 #include <endian.h>
 #include <errno.h>
 #include <inttypes.h>
-#include <openssl/sha.h>
-#include <stdlib.h>
 #include <string.h>
 
 #define MAGIC "KMCIPHER"
@@ -37,16 +38,18 @@ static_assert(!IS_UNRELEASED(FORMAT), "no older file has the format's number");
 static_assert(sizeof(struct envelope_header) == 512, "the header has the documented size");
 static_assert(ENVELOPE_KEY_LEN == DATA_KEY_LEN, "the data key fits the cipher");
 
+/* The argument of the stages. */
+struct job {
+    struct envelope_state *state;
+    const struct envelope_stream *stream;
+};
+
 struct chunk {
+    struct pipeline_chunk base;
     uint8_t plaintext[ENVELOPE_CHUNK_LEN];
     uint8_t ciphertext[ENVELOPE_CHUNK_LEN + OVERHEAD]; /* ends with the signature */
     size_t plaintext_len;                              /* the ciphertext is longer by OVERHEAD */
-    uint64_t number;                                   /* from 0 */
 };
-
-/* Reads the next chunk, and encrypts or decrypts it. */
-typedef enum km_err (*chunk_fn)(struct envelope_state *state, const struct envelope_stream *stream,
-                                struct chunk *chunk, struct km_error *error);
 
 /* --- the header --- */
 
@@ -158,29 +161,32 @@ void envelope_set_key(struct envelope_header *header, const struct envelope_key 
     memcpy(header->version, &version, sizeof(header->version));
 }
 
-/* --- the data --- */
+/* --- chunks --- */
 
-static ssize_t read_input(const struct envelope_stream *stream, uint8_t *data, size_t len_max,
-                          struct km_error *error)
+static struct chunk *chunk_of(struct pipeline_chunk *base)
 {
-    ssize_t len = km_file_read_all(stream->input_fd, data, len_max);
-
-    if (len < 0)
-        km_error_set(error, "%s", strerror(errno));
-    else
-        progress_add(stream->progress, (size_t)len);
-    return len;
+    return (struct chunk *)base;
 }
 
 /* The last chunk is never full, so reading it also shows that nothing follows it. */
-static bool is_last(const struct chunk *chunk)
+static ssize_t read_input(const struct job *job, struct pipeline_chunk *base, uint8_t *data,
+                          size_t len_max, struct km_error *error)
 {
-    return chunk->plaintext_len < ENVELOPE_CHUNK_LEN;
+    ssize_t len = pipeline_read(base, job->stream->input_fd, data, len_max);
+
+    if (len < 0) {
+        km_error_set(error, "%s", strerror(errno));
+        return len;
+    }
+
+    progress_add(job->stream->progress, (size_t)len);
+    base->is_last = (size_t)len < len_max;
+    return len;
 }
 
 static uint8_t tag_of(const struct chunk *chunk)
 {
-    return is_last(chunk) ? TAG_FINAL : TAG_MESSAGE;
+    return chunk->base.is_last ? TAG_FINAL : TAG_MESSAGE;
 }
 
 static size_t signed_len_of(const struct chunk *chunk)
@@ -189,40 +195,81 @@ static size_t signed_len_of(const struct chunk *chunk)
 }
 
 /* Ed25519 would hash the whole chunk twice, and with a slower function. */
-static enum km_err hash_chunk(const struct chunk *chunk, uint8_t ret[SHA256_DIGEST_LENGTH],
-                              struct km_error *error)
+static void hash_chunk(const struct chunk *chunk, uint8_t ret[KM_SHA256_LEN])
 {
-    if (!SHA256(chunk->ciphertext, signed_len_of(chunk), ret))
-        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+    km_sha256(chunk->ciphertext, signed_len_of(chunk), ret);
+}
+
+static enum km_err write_chunk(void *arg, struct pipeline_chunk *base, struct km_error *error)
+{
+    const struct envelope_stream *stream = ((const struct job *)arg)->stream;
+    const struct chunk *chunk = chunk_of(base);
+
+    if (stream->write_plaintext)
+        KM_TRY(stream->write_plaintext(stream->arg, chunk->plaintext, chunk->plaintext_len, error));
+    if (stream->write_ciphertext)
+        KM_TRY(stream->write_ciphertext(stream->arg, chunk->ciphertext,
+                                        chunk->plaintext_len + OVERHEAD, error));
     return KM_OK;
 }
 
-static enum km_err encrypt_chunk(struct envelope_state *state, const struct envelope_stream *stream,
-                                 struct chunk *chunk, struct km_error *error)
+/* --- encrypting --- */
+
+static enum km_err read_plaintext(void *job, struct pipeline_chunk *base, struct km_error *error)
 {
-    ssize_t len = read_input(stream, chunk->plaintext, sizeof(chunk->plaintext), error);
-    uint8_t hash[SHA256_DIGEST_LENGTH];
+    struct chunk *chunk = chunk_of(base);
+    ssize_t len = read_input(job, base, chunk->plaintext, sizeof(chunk->plaintext), error);
 
     if (len < 0)
         return KM_ERR_IO;
 
     chunk->plaintext_len = (size_t)len;
-    crypto_secretstream_xchacha20poly1305_push(&state->cipher, chunk->ciphertext, NULL,
-                                               chunk->plaintext, chunk->plaintext_len, NULL, 0,
-                                               tag_of(chunk));
-    KM_TRY(hash_chunk(chunk, hash, error));
-
-    crypto_sign_detached(chunk->ciphertext + signed_len_of(chunk), NULL, hash, sizeof(hash),
-                         state->signing_key);
     return KM_OK;
 }
 
-static enum km_err decrypt_chunk(struct envelope_state *state, const struct envelope_stream *stream,
-                                 struct chunk *chunk, struct km_error *error)
+static enum km_err encrypt_chunk(void *arg, struct pipeline_chunk *base, struct km_error *)
 {
-    ssize_t len = read_input(stream, chunk->ciphertext, sizeof(chunk->ciphertext), error);
-    uint8_t hash[SHA256_DIGEST_LENGTH];
-    uint8_t tag;
+    const struct job *job = arg;
+    struct chunk *chunk = chunk_of(base);
+
+    crypto_secretstream_xchacha20poly1305_push(&job->state->cipher, chunk->ciphertext, NULL,
+                                               chunk->plaintext, chunk->plaintext_len, NULL, 0,
+                                               tag_of(chunk));
+    return KM_OK;
+}
+
+static enum km_err sign_chunk(void *arg, struct pipeline_chunk *base, struct km_error *)
+{
+    const struct job *job = arg;
+    struct chunk *chunk = chunk_of(base);
+    uint8_t hash[KM_SHA256_LEN];
+
+    hash_chunk(chunk, hash);
+    crypto_sign_detached(chunk->ciphertext + signed_len_of(chunk), NULL, hash, sizeof(hash),
+                         job->state->signing_key);
+    return KM_OK;
+}
+
+static const struct pipeline_stage encryption[] = {
+    {read_plaintext, .is_ordered = true},
+    {encrypt_chunk, .is_ordered = true},
+    {sign_chunk, .is_ordered = false},
+    {write_chunk, .is_ordered = true},
+};
+
+enum km_err envelope_encrypt(struct km_secret *state, const struct envelope_stream *stream,
+                             struct km_error *error)
+{
+    return pipeline_run(encryption, KM_COUNT(encryption), sizeof(struct chunk),
+                        &(struct job){(struct envelope_state *)state->data, stream}, error);
+}
+
+/* --- decrypting: the signature fixes a chunk's bytes, and the stream its position --- */
+
+static enum km_err read_ciphertext(void *job, struct pipeline_chunk *base, struct km_error *error)
+{
+    struct chunk *chunk = chunk_of(base);
+    ssize_t len = read_input(job, base, chunk->ciphertext, sizeof(chunk->ciphertext), error);
 
     if (len < 0)
         return KM_ERR_IO;
@@ -230,55 +277,51 @@ static enum km_err decrypt_chunk(struct envelope_state *state, const struct enve
         return km_fail(error, KM_ERR_CORRUPT, "it is truncated; use another copy");
 
     chunk->plaintext_len = (size_t)len - OVERHEAD;
-    KM_TRY(hash_chunk(chunk, hash, error));
-
-    /* The signature fixes the chunk's bytes, and the stream its position. */
-    if (crypto_sign_verify_detached(chunk->ciphertext + signed_len_of(chunk), hash, sizeof(hash),
-                                    state->writer) == 0 &&
-        crypto_secretstream_xchacha20poly1305_pull(&state->cipher, chunk->plaintext, NULL, &tag,
-                                                   chunk->ciphertext, signed_len_of(chunk), NULL,
-                                                   0) == 0 &&
-        tag == tag_of(chunk))
-        return KM_OK;
-
-    uint64_t offset = sizeof(struct envelope_header) + chunk->number * sizeof(chunk->ciphertext);
-    return km_fail(error, KM_ERR_CORRUPT, "it is %s after byte %" PRIu64 "; use another copy",
-                   is_last(chunk) ? "truncated, extended or modified" : "modified", offset);
-}
-
-static void chunk_free(struct chunk *chunk)
-{
-    km_wipe(chunk, sizeof(*chunk));
-    free(chunk);
-}
-KM_DEFINE_CLEANUP(chunk_freep, struct chunk, chunk_free)
-
-static enum km_err process_chunks(chunk_fn process_chunk, struct km_secret *state,
-                                  const struct envelope_stream *stream, struct km_error *error)
-{
-    KM_CLEANUP(chunk_freep) struct chunk *chunk = calloc(1, sizeof(*chunk));
-    if (!chunk)
-        return km_fail(error, KM_ERR_NOMEM, "out of memory");
-
-    do {
-        KM_TRY(process_chunk((struct envelope_state *)state->data, stream, chunk, error));
-        if (stream->write_plaintext)
-            KM_TRY(stream->write_plaintext(stream->arg, chunk->plaintext, chunk->plaintext_len,
-                                           error));
-        if (stream->write_ciphertext)
-            KM_TRY(stream->write_ciphertext(stream->arg, chunk->ciphertext,
-                                            chunk->plaintext_len + OVERHEAD, error));
-        chunk->number++;
-    } while (!is_last(chunk));
-
     return KM_OK;
 }
 
-enum km_err envelope_encrypt(struct km_secret *state, const struct envelope_stream *stream,
-                             struct km_error *error)
+static enum km_err fail_modified(const struct chunk *chunk, struct km_error *error)
 {
-    return process_chunks(encrypt_chunk, state, stream, error);
+    uint64_t offset =
+        sizeof(struct envelope_header) + chunk->base.number * sizeof(chunk->ciphertext);
+
+    return km_fail(error, KM_ERR_CORRUPT, "it is %s after byte %" PRIu64 "; use another copy",
+                   chunk->base.is_last ? "truncated, extended or modified" : "modified", offset);
 }
+
+static enum km_err verify_chunk(void *arg, struct pipeline_chunk *base, struct km_error *error)
+{
+    const struct job *job = arg;
+    const struct chunk *chunk = chunk_of(base);
+    uint8_t hash[KM_SHA256_LEN];
+
+    hash_chunk(chunk, hash);
+    if (crypto_sign_verify_detached(chunk->ciphertext + signed_len_of(chunk), hash, sizeof(hash),
+                                    job->state->writer) != 0)
+        return fail_modified(chunk, error);
+    return KM_OK;
+}
+
+static enum km_err decrypt_chunk(void *arg, struct pipeline_chunk *base, struct km_error *error)
+{
+    const struct job *job = arg;
+    struct chunk *chunk = chunk_of(base);
+    uint8_t tag;
+
+    if (crypto_secretstream_xchacha20poly1305_pull(&job->state->cipher, chunk->plaintext, NULL,
+                                                   &tag, chunk->ciphertext, signed_len_of(chunk),
+                                                   NULL, 0) != 0 ||
+        tag != tag_of(chunk))
+        return fail_modified(chunk, error);
+    return KM_OK;
+}
+
+static const struct pipeline_stage decryption[] = {
+    {read_ciphertext, .is_ordered = true},
+    {verify_chunk, .is_ordered = false},
+    {decrypt_chunk, .is_ordered = true},
+    {write_chunk, .is_ordered = true},
+};
 
 enum km_err envelope_decrypt(const struct envelope_header *header, const struct km_secret *data_key,
                              const struct envelope_stream *stream, struct km_error *error)
@@ -291,5 +334,6 @@ enum km_err envelope_decrypt(const struct envelope_header *header, const struct 
 
     memcpy(state->writer, header->writer, sizeof(state->writer));
     crypto_secretstream_xchacha20poly1305_init_pull(&state->cipher, header->stream, data_key->data);
-    return process_chunks(decrypt_chunk, &secret, stream, error);
+    return pipeline_run(decryption, KM_COUNT(decryption), sizeof(struct chunk),
+                        &(struct job){state, stream}, error);
 }

@@ -59,7 +59,8 @@ struct envelope_state {
     uint8_t writer[crypto_sign_PUBLICKEYBYTES];      /* instead of that, to decrypt */
 };
 
-/* Receives the next `len` bytes of a result. `data` is borrowed. */
+/* Receives the next `len` bytes of a result. `data` is borrowed. It is called on any thread, but
+ * on one at a time. */
 typedef enum km_err (*envelope_write_fn)(void *arg, const uint8_t *data, size_t len,
                                          struct km_error *error);
 

@@ -2,7 +2,8 @@
  *
  * The files of the envelope commands. An output file is a draft until the whole input has been read
  * and authenticated. A draft usually has no name, and so vanishes with the process. Where it needs
- * one, a signal handler removes it. A header is locked while it is read or replaced. Main thread.
+ * one, a signal handler removes it. A header is locked while it is read or replaced. Main thread,
+ * except for the functions of a stream.
  */
 #include "config.h"
 

@@ -65,7 +65,7 @@ tests_fuzz_fuzz_peer_LDADD = $(unit_libs)
 tests_fuzz_fuzz_backup_SOURCES = tests/fuzz/fuzz_backup.c $(fuzz_main)
 tests_fuzz_fuzz_backup_LDADD = $(server_libs) $(fuzz_libs)
 tests_fuzz_fuzz_envelope_SOURCES = tests/fuzz/fuzz_envelope.c cli/envelope/format.c \
-	cli/core/progress.c $(fuzz_main)
+	cli/envelope/pipeline.c cli/core/progress.c $(fuzz_main)
 tests_fuzz_fuzz_envelope_CFLAGS = $(AM_CFLAGS) $(SODIUM_CFLAGS)
 tests_fuzz_fuzz_envelope_LDADD = $(fuzz_libs) $(SODIUM_LIBS)
 tests_fuzz_fuzz_bundle_SOURCES = tests/fuzz/fuzz_bundle.c cli/keys/key_bundle.c \

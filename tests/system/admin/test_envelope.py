@@ -390,6 +390,37 @@ class OutputFiles(EnvelopeCase):
         self.assertIn(b"No space left on device", process.stderr)
 
 
+class Threads(EnvelopeCase):
+    def test_threads_keep_the_order_and_stop_at_the_first_damage(self):
+        self.start()
+        data = os.urandom(40 * CHUNK_LEN + 1)
+        file = self.encrypt(data=data)
+        self.assertTrue(self.succeed("decrypt", stdin=file) == data)
+
+        def offset_of(chunk):
+            return HEADER_LEN + chunk * SEALED_CHUNK_LEN
+
+        for chunk in 0, 1, 20, 39:
+            damaged = with_flipped_bit(file, offset_of(chunk))
+            damaged = with_flipped_bit(damaged, offset_of(chunk + 1))
+            process = self.refuse(f"after byte {offset_of(chunk)};", "decrypt", stdin=damaged)
+            self.assertTrue(process.stdout == data[: chunk * CHUNK_LEN])
+
+        # The input stays open. Each whole chunk is written at once, and damage ends the command.
+        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        process = self.spawn(self.command("decrypt"), **pipes)
+        process.stdin.write(file[: offset_of(1)])
+        process.stdin.flush()
+        self.assertTrue(process.stdout.read(CHUNK_LEN) == data[:CHUNK_LEN])
+
+        n_threads = len(os.listdir(f"/proc/{process.pid}/task"))
+        self.assertGreaterEqual(n_threads, min(len(os.sched_getaffinity(0)), 6))
+
+        process.stdin.write(with_flipped_bit(file, offset_of(1))[offset_of(1) : offset_of(2)])
+        process.stdin.flush()
+        self.assertEqual((process.wait(TIMEOUT_S), process.stdout.read()), (1, b""))
+
+
 class Terminal(EnvelopeCase):
     def setUp(self):
         self.start()
