@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # Benchmarks.
-check_PROGRAMS += tests/bench/keymoot-bench tests/bench/fill tests/bench/lookup \
-	tests/bench/bare-stream
+check_PROGRAMS += tests/bench/keymoot-bench tests/bench/fill tests/bench/lookup
 if HAVE_TEST_LIBS
 check_PROGRAMS += tests/bench/disk tests/bench/net-echo
 endif
@@ -11,10 +10,6 @@ EXTRA_DIST += tests/bench/run tests/bench/summary.jq tests/bench/keys tests/benc
 
 # Parts of tests/bench/run.
 EXTRA_DIST += tests/bench/chart tests/bench/usage tests/bench/vault.sh
-
-tests_bench_bare_stream_CFLAGS = $(AM_CFLAGS) $(SODIUM_CFLAGS)
-tests_bench_bare_stream_LDADD = common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) \
-	$(SODIUM_LIBS)
 
 check_PROGRAMS += tests/bench/crowd
 EXTRA_DIST += tests/bench/overload
@@ -37,7 +32,7 @@ tests_bench_net_echo_LDADD = $(net_libs)
 phony_targets += bench-programs bench bench-capacity check-keys
 bench-programs: all
 	$(MAKE) $(AM_MAKEFLAGS) tests/bench/keymoot-bench tests/bench/fill tests/bench/lookup \
-		tests/bench/bare-stream tests/bench/crowd tests/system/cluster/link_emulator
+		tests/bench/crowd tests/system/cluster/link_emulator
 
 bench: bench-programs
 	$(run_test)/bench/run

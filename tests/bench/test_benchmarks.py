@@ -109,10 +109,11 @@ def test_overload(run_suite):
     )
 
 
+@pytest.mark.program("age")
 def test_envelope(run_suite):
     output = run_suite("tests/bench/envelope", env=SMALLEST)
 
-    assert_reports(output, "encrypt # # # #", "decrypt # # # #")
+    assert_reports(output, "encrypt # # # # # #", "decrypt # # # # # #")
 
 
 @pytest.mark.root
