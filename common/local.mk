@@ -44,16 +44,22 @@ nodist_common_libkmtools_la_SOURCES = common/policy/starter.c $(tools_generated)
 common_libkmtools_la_SOURCES = \
 	common/audit/anchor.c \
 	common/audit/anchor.h \
+	common/audit/cache.c \
+	common/audit/cache.h \
 	common/audit/checkpoint.c \
 	common/audit/checkpoint.h \
 	common/audit/fields.c \
 	common/audit/fields.h \
+	common/audit/filter.c \
+	common/audit/filter.h \
 	common/audit/line.c \
 	common/audit/line.h \
 	common/audit/page.c \
 	common/audit/page.h \
 	common/audit/reader.c \
 	common/audit/reader.h \
+	common/audit/repeats.c \
+	common/audit/repeats.h \
 	common/audit/segment.c \
 	common/audit/segment.h \
 	common/audit/text.c \

@@ -20,7 +20,7 @@
 #define ROWS_MAX 5000 /* of a list in a document */
 #define LIMIT_S 30
 #define VALUE_MAX 4300 /* room for 128 object ids */
-#define WORDS_MAX 4
+#define WORDS_MAX 5
 #define OPTIONS_MAX (CONSOLE_ARGUMENTS_MAX - WORDS_MAX)
 
 /* clang-format off */
@@ -40,9 +40,13 @@ static const struct console_query {
     const char *options[OPTIONS_MAX];
     const char *operand; /* the name of its parameter, or NULL */
 } queries[] = {
-    {"audit", AUDIT_RECORDS, {"audit", "search", "--json"}, AUDIT_FILTERS, NULL},
+    {"audit", AUDIT_RECORDS, {"audit", "search", "--json", "--skip-repeats"}, AUDIT_FILTERS, NULL},
     {"tail", AUDIT_RECORDS, {"audit", "tail", "--json", "--lines=10000"}, {NULL}, NULL},
-    {"summary", AUDIT_DOCUMENT, {"audit", "search", "--json", "--summary"}, AUDIT_FILTERS, NULL},
+    {"summary",
+     AUDIT_DOCUMENT,
+     {"audit", "search", "--json", "--summary", "--no-others"},
+     AUDIT_FILTERS,
+     NULL},
     {"key", DOCUMENT, {"key", "show", "--json"}, {"token=", "object=", "id=", "secrets"}, NULL},
     {"named", DOCUMENT, {"key", "list", "--json"}, {"label="}, NULL},
     {"certificate",
@@ -106,14 +110,20 @@ static bool add_match(void *arg, const char *line, size_t len)
     if (!record)
         record = json_pack("{s:s}", "op", "unreadable record");
 
+    uint64_t n = 1 + km_audit_field_number(record, "skipped");
+    uint64_t count = n * MAX(km_audit_field_number(record, "count"), 1);
+    uint64_t first_ms = km_audit_field_number(record, n > 1 ? "skipped_since_ms" : "time_ms");
+
+    /* The command has added these to the record. */
+    json_object_del(record, "skipped");
+    json_object_del(record, "skipped_since_ms");
+
     char *key = common_part(record);
     const json_t *old = json_object_get(matches->groups, key);
-    uint64_t count = MAX(km_audit_field_number(record, "count"), 1);
-    uint64_t first_ms = km_audit_field_number(record, "time_ms");
 
     if (old) {
         count += km_audit_field_number(old, "count");
-        first_ms = km_audit_field_number(old, "first_ms");
+        first_ms = MIN(first_ms, km_audit_field_number(old, "first_ms"));
         json_object_del(matches->groups, key);
     } else if (json_object_size(matches->groups) == GROUPS_MAX) {
         json_object_del(matches->groups, json_object_iter_key(json_object_iter(matches->groups)));
@@ -123,7 +133,7 @@ static bool add_match(void *arg, const char *line, size_t len)
     json_t *group = json_pack("{s:o, s:f, s:f}", "record", record, "count", (double)count,
                               "first_ms", (double)first_ms);
     km_check_allocation(json_object_set_new(matches->groups, key, group) == 0);
-    matches->n++;
+    matches->n += n;
     free(key);
     return true;
 }

@@ -127,21 +127,17 @@ enum cli_exit audit_fail_unknown(const struct audit_cluster *cluster, const char
 /* True if `name` is the token's label, or its id in hexadecimal. */
 bool audit_token_has_name(const Kmw__TokenInfo *token, const char *name);
 
-/* --- selection.c: by operation, role and version, which a kmw.AuditFilter does not cover --- */
+/* --- selection.c: by version, which a kmw.AuditFilter does not cover --- */
 
-/* The lists are separated by commas. NULL selects everything. */
 struct audit_selection {
-    const char *operations; /* names such as key.rotate, or the part before or after their dot */
-    const char *roles;
-    bool wants_changes;
-
     uint32_t version;             /* of `keys`; 0: any */
     const Kmw__AuditFilter *keys; /* borrowed */
     json_t *versions;             /* see versions.c; borrowed */
 };
 
-/* Logs an error and returns false if an operation or a role does not exist. */
-bool audit_selection_check(const struct audit_selection *selection);
+/* Logs an error and returns false if an operation or a role in these lists does not exist. Each
+ * may be NULL. */
+bool audit_check_lists(const char *operations, const char *role_list);
 
 /* As audit_merge_next, but skips the records that are not selected. */
 const struct audit_record *audit_selection_next(const struct audit_selection *selection,
@@ -151,15 +147,8 @@ const struct audit_record *audit_selection_next(const struct audit_selection *se
 bool audit_selection_has_version(const struct audit_selection *selection, const json_t *record,
                                  const json_t *object);
 
-/* True if `list`, which is like audit_selection.operations, covers the operation of `record`. */
-bool audit_has_operation(const json_t *record, const char *list);
-
 /* True if `record` is of something that a server did by itself, such as raising an alert. */
 bool audit_is_event(const json_t *record);
-
-/* Copies the first item of `*list` without the blanks around it, and advances the list. Returns
- * false after the last item. `ret` has KM_AUDIT_FIELD_MAX bytes. */
-bool audit_take_item(const char **list, char *ret);
 
 /* --- signature.c: detached CMS (RFC 5652) in DER, beside a report. These log their errors. --- */
 
@@ -206,7 +195,7 @@ uint32_t audit_version_of(const json_t *versions, const json_t *record, const js
 
 /* --- text.c: records and times as people read and write them --- */
 
-/* Prints a record as one line: as it is, or as sanitized text. */
+/* Prints a record as one line: as it is, or as sanitized text. Adds its skipped repeats. */
 void audit_print(const struct audit_record *record, bool is_json);
 
 /* As km_audit_field_text for KM_AUDIT_FIELD_MAX bytes, but marks a shortened text. */

@@ -7,7 +7,7 @@
 #include "cli/audit/audit.h"
 
 #include "common/audit/fields.h"
-#include "common/audit/page.h"
+#include "common/audit/filter.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"
 #include "common/util/sha256.h"
@@ -121,7 +121,7 @@ static void add_recorded(struct search *search, const json_t *record, const json
 
     add_object(search, km_json_text(object, "id"), fingerprint,
                has_token ? km_json_text(record, "token") : "");
-    if (audit_has_operation(record, AUDIT_OF_ONE_KEY))
+    if (km_audit_has_operation(record, AUDIT_OF_ONE_KEY))
         add(search->labels, km_audit_field_text(object, "label", label, sizeof(label)));
     search->has_version |= audit_version_of(search->versions, record, object) == search->version;
     follow_certificate(search, json_object_get(object, "attributes"));
@@ -130,8 +130,8 @@ static void add_recorded(struct search *search, const json_t *record, const json
 static void read_record(struct search *search, const Kmw__AuditFilter *names, const json_t *record)
 {
     const json_t *objects = json_object_get(record, "objects");
-    bool is_one_key =
-        audit_has_operation(record, AUDIT_OF_ONE_KEY) && km_audit_field_number(record, "rv") == 0;
+    bool is_one_key = km_audit_has_operation(record, AUDIT_OF_ONE_KEY) &&
+                      km_audit_field_number(record, "rv") == 0;
     bool has_wanted = false;
 
     audit_versions_learn(search->versions, record);
@@ -156,6 +156,7 @@ static void read_log(struct search *search)
 
     query.keys = keys;
     query.token = search->token;
+    query.skips_repeats = true;
     put_keys(&query, values);
 
     const Kmw__AuditFilter names = query;

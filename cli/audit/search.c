@@ -6,7 +6,7 @@
 #include "cli/audit/audit.h"
 
 #include "common/audit/fields.h"
-#include "common/audit/page.h"
+#include "common/audit/filter.h"
 #include "common/policy/syntax.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
@@ -21,6 +21,7 @@ struct question {
     struct audit_selection selection;
     const char *key;
     bool is_summary;
+    bool omits_others;
 
     char uri_name[KM_QUOTED_SIZE];
     char uri_token[KM_LISTED_LABEL_MAX + 1];
@@ -72,9 +73,13 @@ static enum cli_exit answer(struct question *question)
 
     if (question->is_summary)
         summary = audit_summarize(cluster, filter, &question->selection,
-                                  question->key != NULL /* shows_others */, &has_matches);
+                                  question->key && !question->omits_others, &has_matches);
     else
         has_matches = print_matches(question);
+
+    /* An empty list would say that they did nothing else. */
+    if (question->omits_others)
+        json_object_del(summary, "others");
 
     /* This comes last, because a server can fail during the search. */
     audit_check_coverage(cluster, filter->since_ms, filter->until_ms);
@@ -120,7 +125,7 @@ static bool add_objects(Kmw__AuditFilter *filter, const char *list)
 {
     uint8_t bytes[AUDIT_ID_LEN];
 
-    for (char id[KM_AUDIT_FIELD_MAX]; audit_take_item(&list, id);)
+    for (char id[KM_AUDIT_FIELD_MAX]; km_audit_take_item(&list, id);)
         if (strlen(id) != 2 * AUDIT_ID_LEN || !km_hex_decode(id, bytes, sizeof(bytes)) ||
             !audit_values_add(filter->keys, &filter->n_keys,
                               audit_id_text(km_bytes(bytes, sizeof(bytes)), id)))
@@ -146,6 +151,10 @@ enum cli_exit cli_audit_search(void)
     const char *objects = NULL;
     const char *since = NULL;
     const char *until = NULL;
+    const char *operations = NULL;
+    const char *roles = NULL;
+    bool wants_changes = false;
+    bool skips_repeats = false;
     bool is_denied = false;
     bool would_deny = false;
     const struct km_option options[] = {
@@ -158,11 +167,11 @@ enum cli_exit cli_audit_search(void)
          .help = "exactly these object ids or fingerprints; faster than --key"},
         {"identity", KM_OPT_TEXT, &identity, "ROLE/NAME",
          .help = "the caller, or the gateway through which it came"},
-        {"role", KM_OPT_TEXT, &selection->roles, "LIST",
+        {"role", KM_OPT_TEXT, &roles, "LIST",
          .help = "the caller's role, such as officer,operator; or system"},
-        {"operation", KM_OPT_TEXT, &selection->operations, "LIST",
+        {"operation", KM_OPT_TEXT, &operations, "LIST",
          .help = "such as key.rotate, or a part of a name: policy,destroy"},
-        {"changes", KM_OPT_FLAG, &selection->wants_changes, NULL,
+        {"changes", KM_OPT_FLAG, &wants_changes, NULL,
          .help = "leave out reads, logins and uses of keys"},
         {"workload", KM_OPT_TEXT, &filter->workload, "NAME",
          .help = "a pod or job, such as shop/web-1, or issuer/NAME"},
@@ -174,7 +183,11 @@ enum cli_exit cli_audit_search(void)
          .help = "only requests that the policy in report-only mode would have denied"},
         {"since", KM_OPT_TEXT, &since, "TIME", .help = "only records from this time on"},
         {"until", KM_OPT_TEXT, &until, "TIME", .help = "only records before this time"},
+        {"skip-repeats", KM_OPT_FLAG, &skips_repeats, NULL,
+         .help = "leave out most repeats of a successful request, and give their number"},
         {"summary", KM_OPT_FLAG, &question.is_summary, NULL, .help = "count the records instead"},
+        {"no-others", KM_OPT_FLAG, &question.omits_others, NULL,
+         .help = "with --summary, leave out what else the users of --key did"},
         {"json", KM_OPT_FLAG, &cli_options.is_json, NULL,
          .help = "print JSON lines, or the summary as JSON"},
         AUDIT_TIMEOUT_OPTION,
@@ -193,7 +206,7 @@ enum cli_exit cli_audit_search(void)
         "missing, and 9 if a name matches nothing.",
         "--context prod-auditor --key card-1 --since 7d --summary");
     if (!audit_parse_period(since, until, &filter->since_ms, &filter->until_ms) ||
-        !audit_selection_check(selection))
+        !audit_check_lists(operations, roles))
         return CLI_USAGE;
     if (identity && strcmp(identity, "system") != 0 && strcmp(identity, KM_ANONYMOUS) != 0 &&
         !km_parse_who(identity, &role))
@@ -203,6 +216,10 @@ enum cli_exit cli_audit_search(void)
                               "the request id must be 16 lowercase hexadecimal digits, as in "
                               "\"(request 5be1c0de7a3f9104)\"");
 
+    filter->operations = operations ? (char *)operations : filter->operations;
+    filter->roles = roles ? (char *)roles : filter->roles;
+    filter->wants_changes = wants_changes;
+    filter->skips_repeats = skips_repeats || question.is_summary;
     filter->is_denied = is_denied;
     filter->would_deny = would_deny;
     filter->identities = &identity;
@@ -210,6 +227,8 @@ enum cli_exit cli_audit_search(void)
     filter->keys = keys;
     if (selection->version != 0 && !question.key)
         return KM_LOG_FAILURE(CLI_USAGE, "--version needs --key");
+    if (question.omits_others && !question.is_summary)
+        return KM_LOG_FAILURE(CLI_USAGE, "--no-others needs --summary");
     if (objects && (question.key || !add_objects(filter, objects)))
         cli_exit(KM_LOG_FAILURE(CLI_USAGE,
                                 "--objects takes up to %d ids of 32 hexadecimal digits, and "

@@ -13,6 +13,8 @@
 #include <stdlib.h>
 #include <sys/param.h>
 
+enum verdict { UNKNOWN, SELECTED, REJECTED };
+
 /* --- pages --- */
 
 /* Reads the line at `offset`. Returns false unless it is a valid record. */
@@ -30,7 +32,20 @@ static bool parse_record(const Kmw__AuditReadReply *page, size_t offset, struct 
            km_audit_line_parse(line, ret->len, &ret->link, NULL) == KM_OK;
 }
 
-static bool is_valid_page(const struct audit_stream *stream, const Kmw__Reply *reply)
+/* Returns false if the page's claim about the repeats of its record `i` is impossible. */
+static bool read_skipped(const struct audit_stream *stream, const Kmw__AuditReadReply *page,
+                         size_t i, struct audit_record *record)
+{
+    record->skipped = i < page->n_skipped ? page->skipped[i] : 0;
+    record->earliest_ms = record->skipped > 0 ? page->skipped_since_ms[i] : record->link.time_ms;
+
+    return record->skipped == 0 || (stream->filter && stream->filter->skips_repeats &&
+                                    record->earliest_ms <= record->link.time_ms);
+}
+
+/* Returns false unless the page is valid. `ret` has room for KM_AUDIT_PAGE_LINES_MAX records. */
+static bool parse_page(const struct audit_stream *stream, const Kmw__Reply *reply,
+                       struct audit_record *ret, size_t *ret_n)
 {
     if (reply->result_case != KMW__REPLY__RESULT_AUDIT_READ)
         return false;
@@ -39,22 +54,37 @@ static bool is_valid_page(const struct audit_stream *stream, const Kmw__Reply *r
     if (page->first == 0) /* the source has none of these records */
         return true;
     if (page->first < stream->next || page->last < page->first || page->last > stream->end ||
-        page->predecessor >= page->first || page->lines.len > KM_AUDIT_PAGE_MAX)
+        page->predecessor >= page->first || page->lines.len > KM_AUDIT_PAGE_MAX ||
+        page->n_skipped != page->n_skipped_since_ms)
         return false;
 
-    struct audit_record record;
     uint64_t last = page->first - 1;
-    uint64_t n = 0;
+    uint64_t n_left = page->last - last;
 
-    for (size_t offset = 0; offset < page->lines.len; offset += record.len, n++) {
-        if (!parse_record(page, offset, &record) || record.link.server != stream->log ||
-            record.link.self.sequence <= last || record.link.self.sequence > page->last)
+    for (size_t offset = 0; offset < page->lines.len; offset += ret[(*ret_n)++].len) {
+        struct audit_record *record = &ret[*ret_n];
+
+        if (!parse_record(page, offset, record) || record->link.server != stream->log ||
+            record->link.self.sequence <= last || record->link.self.sequence > page->last ||
+            !read_skipped(stream, page, *ret_n, record) || record->skipped >= n_left)
             return false;
-        last = record.link.self.sequence;
+
+        last = record->link.self.sequence;
+        n_left -= 1 + record->skipped;
     }
 
     /* Only a filter may leave out records. */
-    return stream->filter || n == page->last - page->first + 1;
+    return stream->filter || n_left == 0;
+}
+
+static void drop_page(struct audit_stream *stream)
+{
+    cluster_free_reply(&stream->page);
+    free(stream->records);
+    stream->page = NULL;
+    stream->records = NULL;
+    stream->n_records = 0;
+    stream->n_taken = 0;
 }
 
 static bool is_seamless(const struct audit_stream *stream)
@@ -62,11 +92,27 @@ static bool is_seamless(const struct audit_stream *stream)
     return stream->page && stream->page->audit_read->first == stream->next;
 }
 
+/* Returns the part of `filter` that the source understands. is_selected tests the rest. */
+static Kmw__AuditFilter filter_for(const struct audit_source *source, Kmw__AuditFilter filter)
+{
+    static const Kmw__AuditFilter unset = KMW__AUDIT_FILTER__INIT;
+
+    if (!source->reply->audit_heads->offers_selection) {
+        filter.operations = unset.operations;
+        filter.roles = unset.roles;
+        filter.wants_changes = false;
+        filter.skips_repeats = false;
+    }
+
+    return filter;
+}
+
 /* Makes the source's page the stream's if it begins earlier. */
 static void try_source(struct audit_stream *stream, struct audit_source *source)
 {
     Kmw__AuditRead body = KMW__AUDIT_READ__INIT;
     Kmw__Request request = km_request_of(&body.base);
+    Kmw__AuditFilter filter;
 
     if (!source || !audit_source_head(source, stream->log) || is_seamless(stream))
         return;
@@ -74,18 +120,27 @@ static void try_source(struct audit_stream *stream, struct audit_source *source)
     body.server = stream->log;
     body.from = stream->next;
     body.to = stream->end;
-    body.filter = stream->filter;
+    if (stream->filter) {
+        filter = filter_for(source, *stream->filter);
+        body.filter = &filter;
+    }
 
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = audit_source_call(source, &request);
     if (!reply)
         return;
 
-    if (!is_valid_page(stream, reply)) {
+    KM_CLEANUP(km_freep)
+    struct audit_record *records = km_calloc(KM_AUDIT_PAGE_LINES_MAX, sizeof(*records));
+    size_t n_records = 0;
+
+    if (!parse_page(stream, reply, records, &n_records)) {
         audit_source_fail(source, "it sent invalid records, and may be compromised");
     } else if (reply->audit_read->first != 0 &&
                (!stream->page || reply->audit_read->first < stream->page->audit_read->first)) {
-        cluster_free_reply(&stream->page);
+        drop_page(stream);
         stream->page = KM_TAKE(reply);
+        stream->records = KM_TAKE(records);
+        stream->n_records = n_records;
     }
 }
 
@@ -149,7 +204,7 @@ static void check_end(struct audit_stream *stream)
 
 static bool fetch_page(struct audit_stream *stream)
 {
-    audit_stream_fini(stream);
+    drop_page(stream);
     if (stream->next <= stream->end && stream->only)
         try_source(stream, stream->only);
     else if (stream->next <= stream->end)
@@ -174,30 +229,59 @@ static bool fetch_page(struct audit_stream *stream)
 
 struct audit_stream audit_stream_of(struct audit_cluster *cluster, uint64_t log)
 {
-    return (struct audit_stream){
-        .cluster = cluster, .log = log, .next = 1, .end = audit_log_end(cluster, log)};
+    return (struct audit_stream){.cluster = cluster,
+                                 .log = log,
+                                 .next = 1,
+                                 .end = audit_log_end(cluster, log),
+                                 .verdicts.value_size = sizeof(enum verdict)};
+}
+
+/* Tests the conditions that an older server is not sent. */
+static bool is_selected(struct audit_stream *stream, const struct audit_record *record)
+{
+    Kmw__AuditFilter conditions = KMW__AUDIT_FILTER__INIT;
+
+    if (stream->filter) {
+        conditions.operations = stream->filter->operations;
+        conditions.roles = stream->filter->roles;
+        conditions.wants_changes = stream->filter->wants_changes;
+    }
+    if (!km_audit_filter_has_conditions(&conditions))
+        return true;
+
+    enum verdict *verdict = km_audit_repeats_find(&stream->verdicts, record->line, record->len);
+
+    km_check_allocation(verdict != NULL);
+    if (*verdict == UNKNOWN)
+        *verdict =
+            km_audit_filter_selects(&conditions, record->line, record->len) ? SELECTED : REJECTED;
+    return *verdict == SELECTED;
 }
 
 bool audit_stream_next(struct audit_stream *stream)
 {
     stream->record.line = NULL;
 
-    while (!stream->is_done &&
-           (!stream->page || stream->offset == stream->page->audit_read->lines.len))
-        stream->is_done = !fetch_page(stream);
-    if (stream->is_done)
-        return false;
+    while (!stream->is_done) {
+        if (stream->n_taken == stream->n_records) {
+            stream->is_done = !fetch_page(stream);
+            continue;
+        }
 
-    parse_record(stream->page->audit_read, stream->offset, &stream->record);
-    stream->offset += stream->record.len;
-    return true;
+        const struct audit_record *record = &stream->records[stream->n_taken++];
+        if (is_selected(stream, record)) {
+            stream->record = *record;
+            return true;
+        }
+    }
+
+    return false;
 }
 
 void audit_stream_fini(struct audit_stream *stream)
 {
-    kmw__reply__free_unpacked(stream->page, NULL);
-    stream->page = NULL;
-    stream->offset = 0;
+    drop_page(stream);
+    km_audit_repeats_fini(&stream->verdicts);
 }
 
 struct audit_merge audit_merge_of(struct audit_cluster *cluster, Kmw__AuditFilter *filter)

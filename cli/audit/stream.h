@@ -9,11 +9,14 @@
 #include "cli/audit/cluster.h"
 
 #include "common/audit/line.h"
+#include "common/audit/repeats.h"
 
 struct audit_record {
     const char *line; /* borrowed until the stream advances; not terminated */
     size_t len;       /* including the newline */
     struct km_audit_link link;
+    uint64_t skipped;     /* its repeats that were left out, if the filter allows that */
+    uint64_t earliest_ms; /* of the record and these */
 };
 
 /* The records of one log. Warns about missing ones, and then sets cluster->is_incomplete. */
@@ -30,7 +33,10 @@ struct audit_stream {
     struct audit_cluster *cluster;
     uint64_t log;
     Kmw__Reply *page;
-    size_t offset;
+    struct audit_record *records; /* of the page */
+    size_t n_records;
+    size_t n_taken;
+    struct km_audit_repeats verdicts; /* of the conditions that an older server is not sent */
     bool is_done;
     struct audit_record record; /* the current one; `line` is NULL if there is none */
 };

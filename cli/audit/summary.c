@@ -6,7 +6,7 @@
 #include "cli/audit/audit.h"
 
 #include "common/audit/fields.h"
-#include "common/audit/page.h"
+#include "common/audit/filter.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/hash_table.h"
 #include "common/util/try.h"
@@ -145,7 +145,7 @@ static bool shows_secret(const json_t *record, size_t i)
     if (km_audit_field_number(record, "rv") != 0)
         return false;
     if (strcmp(km_json_text(object, "role"), "new") != 0)
-        return i == 0 && audit_has_operation(record, SECRET_USES);
+        return i == 0 && km_audit_has_operation(record, SECRET_USES);
 
     /* A new pair is recorded with its public key first. */
     return i + 1 == json_array_size(objects) &&
@@ -208,8 +208,8 @@ static void learn_keys(struct known_keys *keys, json_t *record)
 {
     const json_t *objects = json_object_get(record, "objects");
     const json_t *first = json_array_get(objects, 0);
-    bool is_one_key =
-        audit_has_operation(record, AUDIT_OF_ONE_KEY) && km_audit_field_number(record, "rv") == 0;
+    bool is_one_key = km_audit_has_operation(record, AUDIT_OF_ONE_KEY) &&
+                      km_audit_field_number(record, "rv") == 0;
     bool is_mixed = false;
     char token[AUDIT_ID_SIZE] = "";
     char first_id[AUDIT_ID_SIZE];
@@ -308,9 +308,9 @@ static struct row *row_of(struct summary *summary, const json_t *record,
 
 /* Counts a change's proposal apart from its outcome, because it may have only one of them. */
 static void count_subject(struct summary *summary, const json_t *record,
-                          const struct subject *subject, uint64_t time_ms)
+                          const struct subject *subject, const struct audit_record *line)
 {
-    uint64_t count = MAX(km_audit_field_number(record, "count"), 1);
+    uint64_t count = MAX(km_audit_field_number(record, "count"), 1) * (1 + line->skipped);
     struct row *row = row_of(summary, record, subject);
     char outcome[KM_AUDIT_FIELD_MAX];
 
@@ -327,8 +327,8 @@ static void count_subject(struct summary *summary, const json_t *record,
     else if (km_audit_field_number(record, "rv") != 0)
         row->failed += count;
 
-    row->first_ms = MIN(row->first_ms, time_ms);
-    row->last_ms = MAX(row->last_ms, time_ms);
+    row->first_ms = MIN(row->first_ms, line->earliest_ms);
+    row->last_ms = MAX(row->last_ms, line->link.time_ms);
 }
 
 static bool is_wanted(const struct summary *summary, const json_t *record, const json_t *object)
@@ -389,7 +389,7 @@ static void count_record(struct summary *summary, const struct audit_record *rec
             add_subject(summary->known, members, json_array_get(objects, i), subjects, &n);
 
     for (size_t i = 0; i < n; i++)
-        count_subject(summary, members, &subjects[i], record->link.time_ms);
+        count_subject(summary, members, &subjects[i], record);
 }
 
 static void count_records(struct summary *summary, struct audit_cluster *cluster,
@@ -410,6 +410,7 @@ static void count_others(struct summary *others, const struct summary *users,
     char *identities[KM_AUDIT_FILTER_VALUES_MAX];
 
     filter.identities = identities;
+    filter.skips_repeats = true;
     filter.since_ms = users->keys->since_ms;
     filter.until_ms = users->keys->until_ms;
 

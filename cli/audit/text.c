@@ -17,6 +17,7 @@
 #include <string.h>
 
 #define OBJECTS_MAX 4 /* that are printed */
+#define KEPT_DESCRIPTION_SIZE 512
 
 void audit_name_text(const json_t *object, const char *name, char *ret)
 {
@@ -116,24 +117,16 @@ static void print_actions(FILE *out, const json_t *members)
         print_value(out, "actions", text);
 }
 
-void audit_print(const struct audit_record *record, bool is_json)
+/* Returns the part of a record's line that follows its number. The caller frees it. */
+static char *describe(const struct audit_record *record)
 {
-    char time[KM_UTC_TEXT_MAX];
-    char who[KM_AUDIT_FIELD_MAX];
-
-    if (is_json) {
-        fwrite(record->line, 1, record->len, km_result_stream());
-        return;
-    }
-
     json_auto_t *members = km_audit_fields_parse(record->line, record->len);
-    KM_CLEANUP(km_freep) char *text = NULL;
+    char who[KM_AUDIT_FIELD_MAX];
+    char *text = NULL;
     size_t len = 0;
     FILE *out = open_memstream(&text, &len);
 
     km_check_allocation(out != NULL);
-    fprintf(out, "%s %" PRIu64 ":%" PRIu64, km_utc_format(record->link.time_ms, time),
-            record->link.server, record->link.self.sequence);
     km_audit_field_who(members, who);
     print_value(out, "", who[0] != '\0' ? who : "-");
     print_member(out, "", members, "op", NULL);
@@ -149,9 +142,65 @@ void audit_print(const struct audit_record *record, bool is_json)
     print_member(out, "would-deny", members, "would_deny", NULL);
     print_member(out, "reason", members, "reason", NULL);
     print_member(out, "request", members, "request", NULL);
+    fputs(members ? "" : " malformed", out);
     km_check_allocation(fclose(out) == 0);
 
-    km_print_hanging(stdout, 4, "%s%s\n", text, members ? "" : " malformed");
+    return text;
+}
+
+/* As `describe`, but parses only the first of a record's repeats. Their descriptions differ only in
+ * the request with which they end. */
+static char *describe_repeat(const struct audit_record *record)
+{
+    static struct km_audit_repeats descriptions = {.value_size = KEPT_DESCRIPTION_SIZE};
+    const char *request = km_audit_find_request(record->line, record->len);
+
+    if (!request)
+        return describe(record);
+
+    char *kept = km_audit_repeats_find(&descriptions, record->line, record->len);
+    km_check_allocation(kept != NULL);
+
+    char *text = kept[0] != '\0' ? strdup(kept) : describe(record);
+    km_check_allocation(text != NULL);
+
+    size_t len = strlen(text);
+    if (kept[0] != '\0')
+        memcpy(text + len - KM_AUDIT_REQUEST_LEN, request, KM_AUDIT_REQUEST_LEN);
+    else if (len > KM_AUDIT_REQUEST_LEN && len < KEPT_DESCRIPTION_SIZE &&
+             memcmp(text + len - KM_AUDIT_REQUEST_LEN, request, KM_AUDIT_REQUEST_LEN) == 0)
+        strcpy(kept, text);
+    return text;
+}
+
+static void print_json(const struct audit_record *record)
+{
+    FILE *out = km_result_stream();
+
+    fputc('{', out);
+    if (record->skipped > 0)
+        fprintf(out, "\"skipped\":%" PRIu64 ",\"skipped_since_ms\":%" PRIu64 ",", record->skipped,
+                record->earliest_ms);
+    fwrite(record->line + 1, 1, record->len - 1, out);
+}
+
+void audit_print(const struct audit_record *record, bool is_json)
+{
+    char time[KM_UTC_TEXT_MAX];
+    char skipped[32] = "";
+
+    if (is_json) {
+        print_json(record);
+        return;
+    }
+
+    KM_CLEANUP(km_freep) char *text = describe_repeat(record);
+
+    if (record->skipped > 0)
+        snprintf(skipped, sizeof(skipped), " skipped=%" PRIu64, record->skipped);
+    km_print_hanging(stdout, 4, "%s %" PRIu64 ":%" PRIu64 "%s%s\n",
+                     km_utc_format(record->link.time_ms, time), record->link.server,
+                     record->link.self.sequence, text, skipped);
 }
 
 void audit_add_number(struct cli_table *table, uint64_t number)

@@ -7,6 +7,7 @@
 #include "cli/audit/audit.h"
 
 #include "common/audit/fields.h"
+#include "common/audit/filter.h"
 
 #include <string.h>
 #include <sys/param.h>
@@ -44,7 +45,7 @@ static uint32_t stated_version(const json_t *record, const json_t *object)
     uint32_t number =
         (uint32_t)km_audit_field_number(json_object_get(record, "args"), "key_version");
 
-    if (audit_has_operation(record, MAKE_VERSION))
+    if (km_audit_has_operation(record, MAKE_VERSION))
         return has_role(object, "new") ? number : 0;
     return has_role(object, "key") ? number : 0;
 }
@@ -53,10 +54,10 @@ static uint32_t stated_version(const json_t *record, const json_t *object)
 static bool is_before_rotation(const json_t *record, const json_t *object)
 {
     if (has_role(object, "new"))
-        return !audit_has_operation(record, MAKE_VERSION) &&
-               (json_object_get(object, "fingerprint") || audit_has_operation(record, "secret"));
+        return !km_audit_has_operation(record, MAKE_VERSION) &&
+               (json_object_get(object, "fingerprint") || km_audit_has_operation(record, "secret"));
 
-    return has_role(object, "key") && audit_has_operation(record, "use") &&
+    return has_role(object, "key") && km_audit_has_operation(record, "use") &&
            !json_object_get(record, "count") && km_audit_field_number(record, "rv") == 0;
 }
 
@@ -75,7 +76,7 @@ void audit_versions_learn(json_t *versions, const json_t *record)
 
         if (number == 0)
             number = is_before_rotation(record, object);
-        else if (!audit_has_operation(record, MAKE_VERSION "," NAME_SECRET))
+        else if (!km_audit_has_operation(record, MAKE_VERSION "," NAME_SECRET))
             continue;
 
         note(versions, fingerprint, number);

@@ -2,6 +2,8 @@
  *
  * Reads the members of audit records, for filters, summaries and the verifier.
  */
+#include "config.h"
+
 #include "common/audit/fields.h"
 
 #include "common/audit/text.h"
@@ -68,6 +70,16 @@ const char *km_audit_field_who(const json_t *record, char ret[KM_AUDIT_FIELD_MAX
     if (km_identity_parse(ret, &identity) == KM_OK)
         strcpy(ret, identity.who);
     return ret;
+}
+
+const char *km_audit_find_request(const char *line, size_t len)
+{
+    static const char name[] = ",\"request\":\"";
+    const char *member = memmem(line, len, name, strlen(name));
+    const char *digits = member ? member + strlen(name) : NULL;
+
+    /* The line's newline ends the digits at the latest. */
+    return digits && strspn(digits, "0123456789abcdef") == KM_AUDIT_REQUEST_LEN ? digits : NULL;
 }
 
 bool km_audit_is_denial(const json_t *record)

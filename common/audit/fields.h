@@ -38,6 +38,10 @@ bool km_audit_field_is_shortened(const json_t *object, const char *name);
 /* Writes the record's identity as ROLE/NAME, or as it is if it is no URI, and returns `ret`. */
 const char *km_audit_field_who(const json_t *record, char ret[KM_AUDIT_FIELD_MAX]);
 
+/* Returns the digits of the `request` of the valid record `line`, which are not terminated, or
+ * NULL. It does not parse the line. */
+const char *km_audit_find_request(const char *line, size_t len);
+
 /* True if the record's request was denied. */
 bool km_audit_is_denial(const json_t *record);
 

@@ -66,6 +66,19 @@ static bool take_sequence(struct cursor *cursor, uint64_t *ret)
            take_text(cursor, ",");
 }
 
+static bool take_stamp(struct cursor *cursor, struct km_audit_link *link)
+{
+    return take_text(cursor, "\"server\":") && take_number(cursor, &link->server) &&
+           take_text(cursor, ",\"time_ms\":") && take_number(cursor, &link->time_ms);
+}
+
+/* Returns the members between `prev` and `hash` of a line that has both. */
+static struct cursor body_of(const char *line, size_t len)
+{
+    return (struct cursor){(const char *)memchr(line, ',', len) + 1 + PREV_LEN,
+                           line + len - TRAILER_LEN};
+}
+
 size_t km_audit_line_make(struct km_audit_chain *chain, const char *body, size_t body_len,
                           char *line)
 {
@@ -75,14 +88,14 @@ size_t km_audit_line_make(struct km_audit_chain *chain, const char *body, size_t
     chain->sequence++;
     km_hex_encode(chain->hash, sizeof(chain->hash), hex, sizeof(hex));
 
-    size_t len =
-        (size_t)sprintf(line, "{\"seq\":%" PRIu64 ",\"prev\":\"%s\",", chain->sequence, hex);
-    memcpy(line + len, body, body_len);
-    len += body_len;
+    char *end = line + sprintf(line, "{\"seq\":%" PRIu64, chain->sequence);
+    end = stpcpy(stpcpy(stpcpy(end, ",\"prev\":\""), hex), "\",");
+    end = mempcpy(end, body, body_len);
 
-    km_sha256(line, len, chain->hash);
+    km_sha256(line, (size_t)(end - line), chain->hash);
     km_hex_encode(chain->hash, sizeof(chain->hash), hex, sizeof(hex));
-    return len + (size_t)sprintf(line + len, ",\"hash\":\"%s\"}\n", hex);
+    end = stpcpy(stpcpy(stpcpy(end, ",\"hash\":\""), hex), "\"}\n");
+    return (size_t)(end - line);
 }
 
 enum km_err km_audit_line_parse(const char *line, size_t len, struct km_audit_link *ret,
@@ -99,10 +112,9 @@ enum km_err km_audit_line_parse(const char *line, size_t len, struct km_audit_li
     bool is_record = take_sequence(&front, &link.self.sequence) &&
                      take_text(&front, "\"prev\":\"") && take_hash(&front, link.previous.hash) &&
                      take_text(&front, "\",") && front.end - front.at <= KM_AUDIT_BODY_MAX &&
-                     take_text(&front, "\"server\":") && take_number(&front, &link.server) &&
-                     take_text(&front, ",\"time_ms\":") && take_number(&front, &link.time_ms) &&
-                     take_text(&back, ",\"hash\":\"") && take_hash(&back, link.self.hash) &&
-                     take_text(&back, "\"}\n") && !memchr(line, '\n', len - 1);
+                     take_stamp(&front, &link) && take_text(&back, ",\"hash\":\"") &&
+                     take_hash(&back, link.self.hash) && take_text(&back, "\"}\n") &&
+                     !memchr(line, '\n', len - 1);
     if (!is_record)
         return km_fail(error, KM_ERR_CORRUPT, "the record is malformed");
 
@@ -167,6 +179,44 @@ size_t km_audit_line_expand(const char *line, size_t len, struct km_audit_chain 
         return 0;
 
     return km_audit_line_make(chain, body, body_len, ret);
+}
+
+bool km_audit_line_read_stamp(const char *line, size_t len, struct km_audit_link *link)
+{
+    struct cursor body = body_of(line, len);
+
+    return take_stamp(&body, link);
+}
+
+static void skip_text_member(struct cursor *cursor, const char *start)
+{
+    if (!take_text(cursor, start))
+        return;
+
+    const char *quote = memchr(cursor->at, '"', (size_t)(cursor->end - cursor->at));
+    cursor->at = quote ? quote + 1 : cursor->end;
+}
+
+size_t km_audit_line_content(const char *line, size_t len, char *ret)
+{
+    struct cursor body = body_of(line, len);
+
+    take_stamp(&body, &(struct km_audit_link){0});
+
+    const char *start = body.at;
+    skip_text_member(&body, ",\"op\":\"");
+    skip_text_member(&body, ",\"actions\":\"");
+
+    bool has_request = take_text(&body, ",\"request\":\"");
+    char *end = mempcpy(ret, start, (size_t)(body.at - start));
+
+    if (has_request && body.end - body.at > KM_AUDIT_REQUEST_LEN &&
+        body.at[KM_AUDIT_REQUEST_LEN] == '"' && !memchr(body.at, '"', KM_AUDIT_REQUEST_LEN) &&
+        !memchr(body.at, '\\', KM_AUDIT_REQUEST_LEN))
+        body.at += KM_AUDIT_REQUEST_LEN;
+
+    end = mempcpy(end, body.at, (size_t)(body.end - body.at));
+    return (size_t)(end - ret);
 }
 
 /* Quotation marks in text are escaped, so the first match is the record's own member. */

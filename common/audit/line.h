@@ -15,6 +15,7 @@
 #include <stdint.h>
 
 #define KM_AUDIT_HASH_LEN 32
+#define KM_AUDIT_REQUEST_LEN 16       /* hexadecimal digits of a request's id */
 #define KM_AUDIT_LINE_MAX (64 * 1024) /* bytes, including the newline */
 #define KM_AUDIT_VALUE_MAX 128        /* longer attribute values are truncated */
 #define KM_AUDIT_COPIES_MAX 64        /* of other servers' logs, on one server */
@@ -65,6 +66,15 @@ size_t km_audit_line_shorten(char *line, size_t len);
 /* If `line` is a shortened line that follows `chain`, writes its full form to `ret`
  * (KM_AUDIT_LINE_MAX bytes), advances `chain` and returns the length. Otherwise returns 0. */
 size_t km_audit_line_expand(const char *line, size_t len, struct km_audit_chain *chain, char *ret);
+
+/* Sets link->server and link->time_ms from a line that km_audit_line_expand has made. Returns false
+ * if km_audit_line_parse would refuse the line. */
+bool km_audit_line_read_stamp(const char *line, size_t len, struct km_audit_link *link);
+
+/* Writes what a record has in common with its repeats to `ret` (KM_AUDIT_BODY_MAX bytes), and
+ * returns the length: its members from `op` on, without `hash` and the digits of `request`. The
+ * line is one that km_audit_line_parse accepts. */
+size_t km_audit_line_content(const char *line, size_t len, char *ret);
 
 /* True if the record has this `op`. */
 bool km_audit_line_has_op(const char *line, size_t len, const char *op);

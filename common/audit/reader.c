@@ -112,6 +112,25 @@ enum km_err km_audit_reader_open(const char *dir, uint64_t from, struct km_audit
     return KM_OK;
 }
 
+void km_audit_reader_skip_segment(struct km_audit_reader *reader)
+{
+    km_segment_close(reader->segment);
+    reader->segment = NULL;
+}
+
+uint64_t km_audit_reader_segment(const struct km_audit_reader *reader)
+{
+    return reader->current;
+}
+
+uint64_t km_audit_reader_next_segment(const struct km_audit_reader *reader)
+{
+    for (size_t i = 0; i < reader->n_segments; i++)
+        if (reader->segments[i] > reader->current)
+            return reader->segments[i];
+    return 0;
+}
+
 void km_audit_reader_close(struct km_audit_reader *reader)
 {
     if (!reader)

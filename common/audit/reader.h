@@ -29,6 +29,10 @@ struct km_audit_record {
     const char *line;  /* borrowed until the reader's next call; a NUL follows it */
     size_t len;        /* including the newline; at most KM_AUDIT_LINE_MAX */
     uint64_t sequence; /* 0: the line is damaged and has none */
+
+    /* What km_audit_line_parse would give, if the reader has computed the line's hash anyway.
+     * Otherwise NULL. Borrowed like `line`. */
+    const struct km_audit_link *link;
 };
 
 struct km_audit_reader;
@@ -45,6 +49,15 @@ enum km_err km_audit_reader_open(const char *dir, uint64_t from, struct km_audit
  * KM_ERR_NOMEM. */
 enum km_err km_audit_reader_next(struct km_audit_reader *reader, struct km_audit_record *ret,
                                  struct km_error *error) KM_CHECKED;
+
+/* Leaves out the rest of the current segment, which must not be the last one. */
+void km_audit_reader_skip_segment(struct km_audit_reader *reader);
+
+/* Returns the first record of the current segment, according to its name. */
+uint64_t km_audit_reader_segment(const struct km_audit_reader *reader);
+
+/* Returns the first record of the following segment, or 0 if none is known yet. */
+uint64_t km_audit_reader_next_segment(const struct km_audit_reader *reader);
 
 /* Closes and frees a reader. Accepts NULL. */
 void km_audit_reader_close(struct km_audit_reader *reader);

@@ -39,7 +39,8 @@ struct km_segment_reader {
     char compressed[BUFFER_LEN];
     bool is_frame_complete;
     struct km_audit_chain chain;
-    uint64_t first_expanded; /* the hashes of earlier records are not computed */
+    struct km_audit_link link; /* of `line` */
+    uint64_t first_expanded;   /* the hashes of earlier records are not computed */
 };
 
 char *km_segment_path(const char *dir, uint64_t first, const char *suffix, char ret[PATH_MAX])
@@ -256,7 +257,7 @@ static enum km_err find_line(struct km_segment_reader *reader, bool is_closed, s
 enum km_err km_segment_next(struct km_segment_reader *reader, bool is_closed,
                             struct km_audit_record *ret, struct km_error *error)
 {
-    struct km_audit_link link;
+    struct km_audit_link *link = &reader->link;
     size_t stored_len;
     enum km_err err = find_line(reader, is_closed, &stored_len, error);
 
@@ -274,19 +275,24 @@ enum km_err km_segment_next(struct km_segment_reader *reader, bool is_closed,
     size_t len = 0;
 
     reader->start += stored_len;
+    link->previous = reader->chain;
     if (is_expanded)
         len = km_audit_line_expand(stored, stored_len, &reader->chain, reader->line);
+
+    link->self = reader->chain;
+    bool has_link = len > 0 && km_audit_line_read_stamp(reader->line, len, link);
 
     /* Return any other line as it is stored. A full record gives the hash for the next lines. */
     if (len == 0) {
         len = stored_len;
         memcpy(reader->line, stored, len);
-        if (is_expanded && km_audit_line_parse(stored, len, &link, NULL) == KM_OK)
-            reader->chain = link.self;
+        has_link = is_expanded && km_audit_line_parse(stored, len, link, NULL) == KM_OK;
+        if (has_link)
+            reader->chain = link->self;
     }
 
     reader->line[len] = '\0';
-    *ret = (struct km_audit_record){reader->line, len, sequence};
+    *ret = (struct km_audit_record){reader->line, len, sequence, has_link ? link : NULL};
     return KM_OK;
 }
 

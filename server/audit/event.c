@@ -73,11 +73,6 @@ static void put_number(struct out *out, const char *name, uint64_t value)
 
 /* --- text --- */
 
-static bool needs_escape(uint32_t code)
-{
-    return code < 0x20 || code >= 0x7f || code == '"' || code == '\\';
-}
-
 /* JSON writes a character beyond U+FFFF as a pair of surrogates (RFC 8259, section 7). */
 static void put_escape(struct out *out, uint32_t code)
 {
@@ -100,7 +95,7 @@ static bool put_quoted(struct out *out, const char *value, size_t len)
     for (size_t at = 0; at < len;) {
         size_t start = at;
 
-        while (at < len && !needs_escape((uint8_t)value[at]))
+        while (at < len && !km_audit_text_needs_escape((uint8_t)value[at]))
             at++;
         put(out, value + start, at - start);
         if (at == len)

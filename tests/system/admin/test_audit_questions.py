@@ -113,7 +113,7 @@ class Questions(ProductionCase, GuideTest):
         self.auditor.search("--operation", ",".join(names))
 
         # Derivations are the only changes that depend on the record and not on its operation.
-        selection = (SOURCE / "cli/audit/selection.c").read_text()
+        selection = (SOURCE / "common/audit/filter.c").read_text()
         omitted = set(re.findall(r"[a-z.-]+", re.search(r"(?s)NOT_CHANGES(.*?)\n\n", selection)[1]))
         kinds = dict(re.findall(r'KM_OP\(\w+, "(.*?)", \w+, (CHANGE|USE|LOOKUP|LOCAL),', sources))
         changes = {name for name in kinds if not omitted & {name, *name.split(".")}}

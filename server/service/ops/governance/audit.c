@@ -220,6 +220,7 @@ static enum km_flow execute_heads(struct km_call *call)
 
     km_audit_status(service->audit, &status);
     out.damage_record = status.damage_record;
+    out.offers_selection = true;
 
     if (call->in->audit_heads->wants_checkpoint)
         KM_STEP(put_checkpoint(call, members, &out));
@@ -244,6 +245,9 @@ static enum km_flow parse_read(struct km_call *call)
     if (filter->n_identities > KM_AUDIT_FILTER_VALUES_MAX ||
         filter->n_keys > KM_AUDIT_FILTER_VALUES_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the filter names too many identities or keys");
+    if (strlen(filter->operations) > KM_AUDIT_FILTER_LIST_MAX ||
+        strlen(filter->roles) > KM_AUDIT_FILTER_LIST_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the filter names too many operations or roles");
 
     km_call_audit_text(call, "for_identity", filter->n_identities ? filter->identities[0] : "");
     km_call_audit_text(call, "for_key", filter->n_keys ? filter->keys[0] : "");
@@ -323,6 +327,11 @@ static enum km_flow execute_read(struct km_call *call)
     char dir[KM_AUDIT_DIR_MAX];
 
     KM_CHECK_MEMORY(call, page.lines);
+    if (request.filter && request.filter->skips_repeats) {
+        page.skipped = km_call_alloc(call, KM_AUDIT_PAGE_LINES_MAX, sizeof(uint64_t));
+        page.skipped_since_ms = km_call_alloc(call, KM_AUDIT_PAGE_LINES_MAX, sizeof(uint64_t));
+        KM_CHECK_MEMORY(call, page.skipped && page.skipped_since_ms);
+    }
 
     request.to = MIN(request.to, stored_head(call->service, request.server).sequence);
     record_read(call);
@@ -335,6 +344,10 @@ static enum km_flow execute_read(struct km_call *call)
     out.last = page.last;
     out.predecessor = MIN(page.predecessor, page.first - 1);
     out.lines = km_bytes(page.lines, page.len);
+    out.skipped = page.skipped;
+    out.skipped_since_ms = page.skipped_since_ms;
+    out.n_skipped = page.n_skipped;
+    out.n_skipped_since_ms = page.n_skipped;
 
     return km_call_reply(call, &out.base);
 }
