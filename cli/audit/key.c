@@ -26,6 +26,7 @@ struct search {
     struct audit_cluster *cluster;
     char *token; /* as in the filter */
     const char *name;
+    const char *cka_id; /* in hexadecimal, which the key must have too; may be NULL */
     char hex[HEX_SIZE]; /* the name in lower case if it is hexadecimal; otherwise empty */
 
     json_t *names;  /* the filter's keys that stand for the name */
@@ -357,6 +358,46 @@ static bool find_objects(struct search *search)
     return n_known == count_found(search);
 }
 
+static void keep_common(json_t *set, const json_t *other)
+{
+    const char *value;
+    json_t *member;
+    void *next;
+
+    json_object_foreach_safe(set, next, value, member)
+    {
+        if (!json_object_get(other, value))
+            json_object_del(set, value);
+    }
+}
+
+/* Returns what owns the new, empty sets of `search`. The caller releases it. */
+static json_t *make_sets(struct search *search)
+{
+    json_t *sets = json_pack("[{}, {}, {}, {}, {}, {}]");
+
+    km_check_allocation(json_unpack(sets, "[o, o, o, o, o, o]", &search->names, &search->labels,
+                                    &search->ids, &search->fingerprints, &search->tokens,
+                                    &search->namesakes) == 0);
+    return sets;
+}
+
+/* Keeps the objects that search->cka_id finds too. Returns false if there may be more. */
+static bool narrow_to_id(struct search *search)
+{
+    struct search other = {.cluster = search->cluster,
+                           .token = search->token,
+                           .name = search->cka_id,
+                           .versions = search->versions};
+    json_auto_t *sets = make_sets(&other);
+    bool is_whole = find_objects(&other);
+
+    keep_common(search->ids, other.ids);
+    keep_common(search->fingerprints, other.fingerprints);
+    keep_common(search->tokens, other.tokens);
+    return is_whole;
+}
+
 /* --- the filter --- */
 
 /* Returns the filter's keys, the most important first. The caller releases them. */
@@ -364,7 +405,8 @@ static json_t *select_all(const struct search *search)
 {
     json_t *selected = json_object();
 
-    add(selected, search->name);
+    if (!search->cka_id)
+        add(selected, search->name);
     km_check_allocation(json_object_update(selected, search->fingerprints) == 0 &&
                         json_object_update(selected, search->tokens) == 0 &&
                         json_object_update(selected, search->ids) == 0);
@@ -374,6 +416,10 @@ static json_t *select_all(const struct search *search)
 static enum cli_exit fill_filter(struct search *search, Kmw__AuditFilter *filter)
 {
     bool is_whole = find_objects(search);
+
+    if (search->cka_id)
+        is_whole &= narrow_to_id(search);
+
     const bool lacks_version = search->version != 0 && !search->has_version;
 
     /* The cause may be a wrong token, or a restore that has lost the key and its records. */
@@ -402,18 +448,16 @@ static enum cli_exit fill_filter(struct search *search, Kmw__AuditFilter *filter
     return CLI_OK;
 }
 
-enum cli_exit audit_select_key(struct audit_cluster *cluster, const char *name, uint32_t version,
-                               Kmw__AuditFilter *filter, json_t *versions)
+enum cli_exit audit_select_key(struct audit_cluster *cluster, const char *name, const char *cka_id,
+                               uint32_t version, Kmw__AuditFilter *filter, json_t *versions)
 {
-    json_auto_t *sets = json_pack("[{}, {}, {}, {}, {}, {}]");
     struct search search = {.cluster = cluster,
                             .token = filter->token,
                             .name = name,
+                            .cka_id = cka_id,
                             .versions = versions,
                             .version = version};
+    json_auto_t *sets = make_sets(&search);
 
-    km_check_allocation(json_unpack(sets, "[o, o, o, o, o, o]", &search.names, &search.labels,
-                                    &search.ids, &search.fingerprints, &search.tokens,
-                                    &search.namesakes) == 0);
     return fill_filter(&search, filter);
 }

@@ -24,6 +24,7 @@ struct question {
     bool omits_others;
 
     char uri_name[KM_QUOTED_SIZE];
+    char uri_id[KM_HEX_SIZE(KEY_ID_MAX)]; /* if the URI has a label too */
     char uri_token[KM_LISTED_LABEL_MAX + 1];
 };
 
@@ -68,8 +69,9 @@ static enum cli_exit answer(struct question *question)
 
     KM_TRY(audit_cluster_open(cluster));
     if (question->key)
-        KM_TRY(audit_select_key(cluster, question->key, question->selection.version, filter,
-                                versions));
+        KM_TRY(audit_select_key(cluster, question->key,
+                                question->uri_id[0] ? question->uri_id : NULL,
+                                question->selection.version, filter, versions));
 
     if (question->is_summary)
         summary = audit_summarize(cluster, filter, &question->selection,
@@ -116,6 +118,8 @@ static void read_uri(struct question *question)
         question->key =
             km_hex_encode(uri.id, uri.id_len, question->uri_name, sizeof(question->uri_name));
 
+    if (uri.label_len > 0 && uri.id_len > 0)
+        km_hex_encode(uri.id, uri.id_len, question->uri_id, sizeof(question->uri_id));
     if (question->filter.token[0] == '\0')
         question->filter.token = memcpy(question->uri_token, uri.token, uri.token_len);
 }

@@ -254,7 +254,7 @@ static void learn_keys(struct known_keys *keys, json_t *record)
 struct subject {
     const json_t *object;       /* the first of its objects; NULL if the record has none */
     char id[AUDIT_ID_SIZE];     /* stands for the key */
-    char own_id[AUDIT_ID_SIZE]; /* of `object` or, if that is a public key, of its other half */
+    char own_id[AUDIT_ID_SIZE]; /* of `object`, its private half, or the version that it used */
     uint32_t version;           /* 0: unknown, or several */
 };
 
@@ -365,8 +365,10 @@ static void add_subject(const struct known_keys *known, const json_t *record, co
 
     if (first->version != subject->version)
         first->version = 0;
-    if (!json_object_get(known->secret, first->own_id) &&
-        json_object_get(known->secret, subject->own_id))
+    if (audit_is_used_version(record, object) ||
+        audit_is_public_key(known->versions, first->own_id) ||
+        (!json_object_get(known->secret, first->own_id) &&
+         json_object_get(known->secret, subject->own_id)))
         strcpy(first->own_id, subject->own_id);
 }
 

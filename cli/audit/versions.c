@@ -8,6 +8,7 @@
 
 #include "common/audit/fields.h"
 #include "common/audit/filter.h"
+#include "common/pkcs11/cryptoki.h"
 
 #include <string.h>
 #include <sys/param.h>
@@ -20,6 +21,13 @@
 
 /* Their `key_version` is that of the object itself, which is a secret. */
 #define NAME_SECRET "object.export,secret.delete,secret.undelete"
+
+/* They name each version by its own object, so a handle stands only for version 1. */
+#define CHANGE_STATE                                                                           \
+    "key.suspend,key.resume,key.deactivate,key.revoke,key.destroy,key.cancel-destruction,key." \
+    "erase"
+
+#define PUBLIC_NAME_SIZE (sizeof("public ") + AUDIT_ID_SIZE)
 
 static uint32_t number_of(const json_t *versions, const char *id)
 {
@@ -34,9 +42,30 @@ static void note(json_t *versions, const char *id, uint32_t number)
         km_check_allocation(json_object_set_new(versions, id, json_integer(number)) == 0);
 }
 
+static const char *public_name(const char *id, char ret[PUBLIC_NAME_SIZE])
+{
+    snprintf(ret, PUBLIC_NAME_SIZE, "public %.32s", id);
+    return ret;
+}
+
+static void note_public(json_t *versions, const char *id)
+{
+    note(versions, public_name(id, (char[PUBLIC_NAME_SIZE]){}), 1);
+}
+
+bool audit_is_public_key(const json_t *versions, const char *id)
+{
+    return number_of(versions, public_name(id, (char[PUBLIC_NAME_SIZE]){})) != 0;
+}
+
 static bool has_role(const json_t *object, const char *role)
 {
     return strcmp(km_json_text(object, "role"), role) == 0;
+}
+
+bool audit_is_used_version(const json_t *record, const json_t *object)
+{
+    return has_role(object, "version") && !km_audit_has_operation(record, CHANGE_STATE);
 }
 
 /* Returns the version that `record` itself gives for `object`, or 0. */
@@ -47,7 +76,7 @@ static uint32_t stated_version(const json_t *record, const json_t *object)
 
     if (km_audit_has_operation(record, MAKE_VERSION))
         return has_role(object, "new") ? number : 0;
-    return has_role(object, "key") ? number : 0;
+    return has_role(object, "key") || audit_is_used_version(record, object) ? number : 0;
 }
 
 /* True if `record` shows that the key of `object` has not been rotated yet. */
@@ -74,6 +103,10 @@ void audit_versions_learn(json_t *versions, const json_t *record)
         const char *fingerprint = km_json_text(object, "fingerprint");
         uint32_t number = stated_version(record, object);
 
+        /* A new pair is recorded with its public key first. */
+        if (has_role(object, "new") && has_role(json_array_get(objects, i + 1), "new"))
+            note_public(versions, km_json_text(object, "id"));
+
         if (number == 0)
             number = is_before_rotation(record, object);
         else if (!km_audit_has_operation(record, MAKE_VERSION "," NAME_SECRET))
@@ -95,6 +128,8 @@ void audit_versions_learn_shown(json_t *versions, const Kmw__KeyShowReply *shown
         const Kmw__KeyInfo *version = shown->versions[i];
 
         note(versions, audit_id_text(version->id, text), version->key_version);
+        if (version->class_ == CKO_PUBLIC_KEY)
+            note_public(versions, text);
         note(versions, audit_id_text(version->fingerprint, text), version->key_version);
     }
 }
@@ -107,5 +142,7 @@ uint32_t audit_version_of(const json_t *versions, const json_t *record, const js
 
     if (stated != 0)
         return stated;
-    return known != IS_HANDLE ? known : is_before_rotation(record, object);
+    if (known != IS_HANDLE)
+        return known;
+    return km_audit_has_operation(record, CHANGE_STATE) || is_before_rotation(record, object);
 }

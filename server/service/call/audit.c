@@ -105,6 +105,21 @@ static const Kml__Metadata *hidden_object(const struct km_call *call, const Prot
     return object && km_bytes_equal(object->id, *id) ? object : NULL;
 }
 
+/* A later version of a transparent key is used under the id and the metadata of its handle. */
+static void add_used_version(struct record *record, const struct km_resolved_object *key)
+{
+    const struct km_object *version = key ? key->stored : NULL;
+
+    if (!version || memcmp(version->id, key->policy_object.metadata->id.data, KM_ID_LEN) == 0)
+        return;
+
+    struct km_audit_object *object = &record->objects[record->event.n_objects++];
+    *object = (struct km_audit_object){.role = "version", .is_unresolved = true};
+    memcpy(object->id, version->id, KM_ID_LEN);
+    object->has_fingerprint = version->fingerprint.len > 0;
+    memcpy(object->fingerprint, version->fingerprint.data, sizeof(object->fingerprint));
+}
+
 static void add_named_keys(struct record *record, const struct km_call *call)
 {
     static const char *const roles[] = {
@@ -237,6 +252,7 @@ static void describe(const struct km_call *call, struct record *ret)
     add_named_keys(ret, call);
     if (call->access.effects)
         add_effects(ret, call);
+    add_used_version(ret, call->resolved.keys[KM_KEY_MAIN]);
     add_new_objects(ret, call);
 }
 
@@ -366,8 +382,17 @@ enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *co
 
     call->outcome.is_proposed = true;
     describe(call, &record);
+
+    const size_t n_named = record.event.n_objects;
     if (command)
         describe_command(&record, call, command);
+
+    call->audit.n_changed = record.event.n_objects - n_named;
+    if (call->audit.n_changed > 0) {
+        call->audit.changed = km_call_copy(call, record.objects + n_named,
+                                           call->audit.n_changed * sizeof(record.objects[0]));
+        KM_CHECK_MEMORY(call, call->audit.changed);
+    }
 
     enum km_err err = write_proposal(call->service, &record.event);
     if (err)
@@ -444,6 +469,9 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
         return KM_OK;
 
     describe(call, &record);
+    for (size_t i = 0; call->audit.changed && i < call->audit.n_changed; i++)
+        add_changed(&record, call->audit.changed[i].role,
+                    km_bytes(call->audit.changed[i].id, KM_ID_LEN));
 
     /* Whoever has the master key can make up any number of names, so they share one budget. */
     if (km_caller_is_unlisted(call)) {

@@ -144,6 +144,10 @@ struct km_call_audit {
     bool is_token_hidden; /* `token` is resolved, but the policy does not let the caller see it */
     const Kml__Metadata *hidden_object; /* likewise, or NULL */
     bool is_denied_by_omission;         /* alerts count this as a denial */
+
+    /* The versions and copies that the record of the proposal has besides the named objects. */
+    const struct km_audit_object *changed;
+    size_t n_changed;
 };
 
 /* See progress.h. */

@@ -256,6 +256,55 @@ class Names(SearchTest):
             operations = {record["op"] for record in records}
             self.assertLessEqual({"secret.update", "object.export", "key.destroy"}, operations)
 
+    def test_each_version_has_its_own_uses_and_the_changes_of_the_whole_key(self):
+        self.start()
+        for name, algorithm in ("data", "aes-256"), ("pair", "ec-p256"):
+            self.officer("key", "create", name, "--token", "shared", "--algorithm", algorithm)
+        key = made(self.user.find(LABEL=b"data"))
+        use = {"operation": "ENCRYPT", "key": {"id": key.id}, "mechanism": GCM_NEW_IV, "data": b"a"}
+        self.assert_ok(self.user.rotate(key, "TRANSPARENT"))
+        self.assert_ok(self.user.call(use=use))
+        for command in "rotate", "promote":
+            self.officer("key", command, "pair", "--token", "shared")
+
+        rows = json.loads(self.officer("key", "list", "--versions", "--json"))["keys"]
+        secret = {(row["label"], row["version"]): row for row in rows if row["class"] != "public"}
+        for name in "data", "pair":
+            self.officer("key", "suspend", name, "--token", "shared")
+            self.officer("key", "resume", name, "--token", "shared")
+            self.officer("key", "destroy", name, "--token", "shared", "--yes")
+        self.settle()
+
+        def found(operation, *options):
+            rows = self.summary("--operation", operation, *options)["matches"]
+            return [(row["version"], row["object"], row["count"], row["proposed"]) for row in rows]
+
+        used = secret["data", 2]
+        for option in "--key=data", *(f"--objects={used[n]}" for n in ("object", "fingerprint")):
+            self.assertEqual(found("use.encrypt", option), [(2, used["object"], 1, 0)], option)
+
+        for (name, version), row in secret.items():
+            for operation in "key.suspend", "key.destroy":
+                with self.subTest(operation, name=name, version=version):
+                    self.assertEqual(
+                        found(operation, f"--key={name}", f"--version={version}"),
+                        [(version, row["object"], 1, 1)],
+                    )
+            self.assertEqual([each[2:] for each in found("key.suspend", f"--key={name}")], [(1, 1)])
+
+    def test_a_uri_selects_by_both_its_label_and_its_id(self):
+        self.start()
+        for count, (label, cka_id) in enumerate([(b"a", b"\1"), (b"a", b"\2"), (b"b", b"\2")], 1):
+            names = {"LABEL": label, "ID": cka_id}
+            _, key = self.user.generate_ec(TOKEN=True, **names)
+            for _ in range(count):
+                self.assert_ok(self.user.sign(key))
+        self.settle()
+
+        self.assertEqual(self.counts("use.sign", "--key=pkcs11:object=a;id=%02"), [(1, 2)])
+        for uri in "pkcs11:object=a;id=%03", "pkcs11:object=b;id=%01":
+            self.assertEqual(list(self.summary("--key", uri, status=9)), ["error"])
+
 
 class Periods(SearchTest):
     def test_a_time_has_every_form_that_keymoot_prints(self):
