@@ -26,10 +26,11 @@ static enum km_err check_format(const char *source, const struct km_secret *toke
         is_valid = is_valid && token->data[i] > ' ' && token->data[i] <= '~';
 
     if (!is_valid)
-        return km_fail(error, KM_ERR_CONF,
-                       "%s: a bearer token needs at least %d ASCII characters and no spaces; "
-                       "replace it with the output of `openssl rand -hex 16`",
-                       source, TOKEN_LEN_MIN);
+        return km_fail(
+            error, KM_ERR_CONF,
+            "%s: a bearer token needs at least %d ASCII characters and no spaces" KM_REMEDY
+            "replace it with the output of `openssl rand -hex 16`",
+            source, TOKEN_LEN_MIN);
     return KM_OK;
 }
 
@@ -56,11 +57,12 @@ static enum km_err refresh(struct agent_bearer *bearer, struct km_error *error)
 
     if (!is_regular_file(file))
         return km_fail(error, KM_ERR_IO,
-                       "the agent's bearer file %s is missing; write a new token to it", file);
+                       "the agent's bearer file %s is missing" KM_REMEDY "write a new token to it",
+                       file);
     if (km_file_is_world_writable(file))
         return km_fail(error, KM_ERR_DENIED,
-                       "every user can change the bearer token in %s; run chmod o= %s, and replace "
-                       "the token",
+                       "every user can change the bearer token in %s" KM_REMEDY
+                       "run chmod o= %s, and replace the token",
                        file, KM_SHELL_WORD(file));
 
     KM_TRY(pin_read_text(NAME, file, &bearer->token, error));
@@ -79,7 +81,7 @@ static enum km_err check_token(struct agent_server *server, struct MHD_Connectio
 
     pthread_mutex_lock(&mutex);
     if (bearer->file && refresh(bearer, error) != KM_OK)
-        err = km_fail(error, KM_ERR_IDENTITY, "%s", error->reason);
+        err = km_fail_amended(error, KM_ERR_IDENTITY, "%s", error->cause);
     else if (!local_http_authenticate(&server->http, connection, token))
         err = km_fail(error, KM_ERR_IDENTITY, "X-Vault-Token is not the agent's bearer token");
     pthread_mutex_unlock(&mutex);

@@ -129,11 +129,11 @@ static void check_cluster(struct agent *agent, struct km_error *last)
     struct km_error error = {0};
 
     if (agent_check_cluster(agent, &error) == KM_OK) {
-        if (last->reason[0] != '\0')
+        if (last->cause[0] != '\0')
             printf("Token '%s' is available again.\n", agent->token);
         *last = (struct km_error){0};
     } else if (!cluster_is_same_error(&error, last)) {
-        km_log(KM_LOG_WARN, "token '%s' is unavailable: %s", agent->token, error.reason);
+        km_log(KM_LOG_WARN, "token '%s' is unavailable: %s", agent->token, KM_ERROR_TEXT(&error));
         *last = error;
     }
 
@@ -158,11 +158,11 @@ static enum cli_exit run_until(const sigset_t *signals, struct agent_server *ser
 
         if (!workload_maintain(is_due))
             return KM_LOG_FAILURE(CLI_FAILED,
-                                  "the policy now gives this workload another name; restart the "
-                                  "agent and the programs that use the module");
+                                  "the policy now gives this workload another name" KM_REMEDY
+                                  "restart the agent and the programs that use the module");
 
         for (size_t j = 0; j < server->n_agents; j++)
-            if (server->agents[j].is_cluster_unavailable || last_errors[j].reason[0] != '\0' ||
+            if (server->agents[j].is_cluster_unavailable || last_errors[j].cause[0] != '\0' ||
                 (has_metrics && i % CHECKS_PER_PROBE == 0))
                 check_cluster(&server->agents[j], &last_errors[j]);
 
@@ -219,11 +219,12 @@ static enum cli_exit serve(struct agent_server *server, struct agent_options *op
     /* The sandbox denies new Unix sockets, and confines only the threads that start after it. */
     if (options->kms_socket &&
         grpc_server_open(options->kms_socket, kms_service(&kms), &kms_server, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s: %s; choose another --kms-socket",
-                              options->kms_socket, error.reason);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "cannot listen on %s: %s" KM_REMEDY "choose another --kms-socket",
+                              options->kms_socket, KM_ERROR_TEXT(&error));
     if (options->address && agent_http_listen(server, options->address, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s; choose another --listen",
-                              error.reason);
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s" KM_REMEDY "choose another --listen",
+                              KM_ERROR_TEXT(&error));
 
     KM_TRY(enter_sandbox(server, options));
 

@@ -31,15 +31,15 @@ static enum cli_exit check_path(const struct agent_server *server, const struct 
     if (path[0] == '\0' || path[0] == '/' || path[strlen(path) - 1] == '/' ||
         !km_is_printable(path) || is_within(path, "sys") || is_within(path, "auth"))
         return KM_LOG_FAILURE(CLI_USAGE,
-                              "--mount: '%s' cannot be a mount; give a path outside sys and auth, "
-                              "without a slash at either end",
+                              "--mount: '%s' cannot be a mount" KM_REMEDY
+                              "give a path outside sys and auth, without a slash at either end",
                               path);
 
     for (const struct agent_mount *other = server->mounts; other < mount; other++)
         if (is_within(path, other->path) || is_within(other->path, path))
-            return KM_LOG_FAILURE(CLI_USAGE,
-                                  "--mount: '%s' overlaps the mount '%s'; choose another path",
-                                  path, other->path);
+            return KM_LOG_FAILURE(
+                CLI_USAGE, "--mount: '%s' overlaps the mount '%s'" KM_REMEDY "choose another path",
+                path, other->path);
 
     return CLI_OK;
 }
@@ -79,22 +79,24 @@ static enum cli_exit add_mount(struct agent_server *server, struct agent_mount *
     const char *pin_file = rest;
 
     if (!token || token[0] == '\0')
-        return KM_LOG_FAILURE(CLI_USAGE, "--mount %s names no token; write --mount %s=%s", text,
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--mount %s names no token" KM_REMEDY "write --mount %s=%s", text,
                               KM_SHELL_WORD(mount->path), KM_SHELL_WORD(cli_options.token));
     KM_TRY(check_path(server, mount));
 
     mount->agent = find_token(server, token);
     if (mount->agent && pin_file)
         return KM_LOG_FAILURE(CLI_USAGE,
-                              "--mount %s: token '%s' was named before; give its PIN file only "
-                              "the first time",
+                              "--mount %s: token '%s' was named before" KM_REMEDY
+                              "give its PIN file only the first time",
                               text, token);
     if (mount->agent)
         return CLI_OK;
 
     /* The default would be the PIN of --token, and a wrong PIN counts toward a lockout. */
     if (!pin_file && server->agents[0].pin_file)
-        return KM_LOG_FAILURE(CLI_USAGE, "--mount %s names no PIN file; write --mount %s,FILE",
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--mount %s names no PIN file" KM_REMEDY "write --mount %s,FILE",
                               text, KM_SHELL_WORD(text));
 
     return open_token(server, token, pin_file, &mount->agent);
@@ -105,7 +107,8 @@ enum cli_exit mounts_open(struct agent_server *server, const struct agent_option
     struct agent_mount *first = &server->mounts[0];
 
     if (options->mounts.n >= AGENT_MOUNTS_MAX)
-        return KM_LOG_FAILURE(CLI_USAGE, "--mount can be given at most %d times; use two agents",
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--mount can be given at most %d times" KM_REMEDY "use two agents",
                               AGENT_MOUNTS_MAX - 1);
 
     first->path = strdup(cli_options.token);
@@ -113,7 +116,8 @@ enum cli_exit mounts_open(struct agent_server *server, const struct agent_option
 
     KM_TRY(open_token(server, cli_options.token, cli_options.pin_file, &first->agent));
     if (!login_is_client(first->agent->login))
-        return KM_LOG_FAILURE(CLI_DENIED, "the agent needs a client's certificate; check --config");
+        return KM_LOG_FAILURE(CLI_DENIED,
+                              "the agent needs a client's certificate" KM_REMEDY "check --config");
 
     for (size_t i = 0; i < options->mounts.n; i++)
         KM_TRY(add_mount(server, &server->mounts[i + 1], options->mounts.items[i]));

@@ -144,14 +144,16 @@ enum cli_exit cli_fail_unknown(int n, char **words)
     char prefix[32] = "";
 
     if (typed[0] == '-')
-        return KM_LOG_FAILURE(
-            CLI_USAGE, "'%.*s' is an option; put it after the command, or see `keymoot --help`",
-            km_option_name_len(typed), typed);
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "'%.*s' is an option" KM_REMEDY
+                              "put it after the command, or see `keymoot --help`",
+                              km_option_name_len(typed), typed);
     if (group)
         snprintf(prefix, sizeof(prefix), "%s ", group);
     if (similar)
-        return KM_LOG_FAILURE(CLI_USAGE, "unknown command '%s%s'; did you mean `keymoot %s%s`?",
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "unknown command '%s%s'" KM_REMEDY "did you mean `keymoot %s%s`?",
                               prefix, typed, prefix, similar);
-    return KM_LOG_FAILURE(CLI_USAGE, "unknown command '%s%s'; see `keymoot %s--help`", prefix,
-                          typed, prefix);
+    return KM_LOG_FAILURE(CLI_USAGE, "unknown command '%s%s'" KM_REMEDY "see `keymoot %s--help`",
+                          prefix, typed, prefix);
 }

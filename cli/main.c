@@ -47,7 +47,8 @@ static enum cli_exit execute_program(const struct cli_command *command, char **w
              command->name[0] != '\0' ? "-" : "", command->name);
     words[0] = name;
     execvpe(km_program_find(name, path), words, pin_get_environment());
-    return KM_LOG_FAILURE(CLI_FAILED, "cannot execute %s: %s; install it beside this program", name,
+    return KM_LOG_FAILURE(CLI_FAILED,
+                          "cannot execute %s: %s" KM_REMEDY "install it beside this program", name,
                           strerror(errno));
 }
 

@@ -184,7 +184,7 @@ struct console_outcome console_run(const struct console *console, const char *co
     struct output err = {.fd = -1, .child_fd = -1, .on_line = keep_message, .arg = &outcome.error};
 
     outcome.code = run(console, arguments, limit_s, &out, &err, &outcome.error);
-    km_sanitize_text(outcome.error.reason);
+    km_error_sanitize(&outcome.error);
     output_close(&out);
     output_close(&err);
     return outcome;
@@ -210,7 +210,7 @@ static const char *state_of(enum cli_exit code)
 json_t *console_result(const struct console_outcome *outcome, json_t *data)
 {
     json_t *result = json_pack("{s:s, s:s, s:o?}", "state", state_of(outcome->code), "message",
-                               outcome->error.reason, "data", data);
+                               KM_ERROR_TEXT(&outcome->error), "data", data);
 
     km_check_allocation(result != NULL);
     return result;

@@ -44,10 +44,11 @@ static enum cli_exit read_identity(struct console *console)
 
     enum km_role role = console->identity.role;
     if (role != KM_ROLE_OPERATOR && role != KM_ROLE_OFFICER && role != KM_ROLE_AUDITOR)
-        return KM_LOG_FAILURE(CLI_DENIED,
-                              "%s cannot use the console; use --config with the certificate of "
-                              "an auditor, officer or operator",
-                              console->identity.who);
+        return KM_LOG_FAILURE(
+            CLI_DENIED,
+            "%s cannot use the console" KM_REMEDY
+            "use --config with the certificate of an auditor, officer or operator",
+            console->identity.who);
     return CLI_OK;
 }
 
@@ -74,7 +75,7 @@ static void read_chart_library(struct console *console)
                      &console->chart_library_len, &error) != KM_OK)
         km_log(KM_LOG_WARN,
                "the page will have no charts: %s; install libjs-chart.js, or use --chart-js",
-               error.reason);
+               KM_ERROR_TEXT(&error));
 }
 
 /* Browsers do not send a URL's fragment, neither in a request nor in Referer. */
@@ -132,8 +133,8 @@ static enum cli_exit serve(struct console *console)
     console_sources_close(console);
     close(console->stop_fd);
     if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s; choose another --listen",
-                              error.reason);
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s" KM_REMEDY "choose another --listen",
+                              KM_ERROR_TEXT(&error));
     return CLI_OK;
 }
 

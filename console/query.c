@@ -67,8 +67,8 @@ bool console_audit_is_forbidden(const struct console *console, struct console_ou
         return false;
 
     *ret = (struct console_outcome){.code = CLI_REFUSED};
-    km_error_set(&ret->error, "only auditors and officers can read the audit log; start the "
-                              "console with one of their certificates");
+    km_error_set(&ret->error, "only auditors and officers can read the audit log" KM_REMEDY
+                              "start the console with one of their certificates");
     return true;
 }
 
@@ -170,8 +170,8 @@ static bool check_time(const char *field, const char *value, struct km_error *er
     if (km_time_parse(value, km_utc_ms(), &time_ms, &cause) == KM_OK)
         return true;
 
-    km_error_set(error, "%s: %s", field, cause.reason);
-    km_sanitize_text(error->reason);
+    km_error_set(error, "%s: %s", field, KM_ERROR_TEXT(&cause));
+    km_error_sanitize(error);
     return false;
 }
 
@@ -180,7 +180,7 @@ static json_t *run(const struct console *console, const struct console_query *qu
 {
     const char *arguments[CONSOLE_ARGUMENTS_MAX + 1] = {NULL};
     char options[OPTIONS_MAX][VALUE_MAX + 32];
-    struct console_outcome outcome = {CLI_USAGE, {.reason = "a term is too long or invalid"}};
+    struct console_outcome outcome = {CLI_USAGE, {.cause = "a term is too long or invalid"}};
     size_t n = 0;
 
     for (; n < WORDS_MAX && query->words[n]; n++)

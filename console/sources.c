@@ -143,7 +143,7 @@ json_t *console_fetch_document(const struct console *console, const char *const 
     }
 
     if (!document && ret_outcome->code == CLI_OK)
-        *ret_outcome = (struct console_outcome){CLI_FAILED, {.reason = "the result is malformed"}};
+        *ret_outcome = (struct console_outcome){CLI_FAILED, {.cause = "the result is malformed"}};
     return document;
 }
 

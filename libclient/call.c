@@ -124,11 +124,8 @@ static enum km_err describe_failure(enum km_err err, const char *causes, struct 
         if (failures[i].cause != err)
             continue;
 
-        km_error_set(error, "no reply from the cluster: %.700s; %s",
+        km_error_set(error, "no reply from the cluster: %.700s" KM_REMEDY "%s",
                      causes[0] != '\0' ? causes : km_err_text(err), failures[i].advice);
-        if (error)
-            snprintf(error->request.remedy, sizeof(error->request.remedy), "%s",
-                     failures[i].advice);
         return failures[i].err;
     }
 
@@ -161,16 +158,16 @@ static void describe_refusal(const Kmw__Request *sent, const Kmw__Reply *reply,
     struct km_failed_request *request = &error->request;
     const char *remedy = remedy_for(sent, reply);
 
+    error->rv = reply->rv;
     if (reply->reason[0] != '\0')
-        km_fail_rv(error, reply->rv, "%.400s", reply->reason);
+        km_error_assign_text(error, reply->reason, strlen(reply->remedy));
     else
-        km_fail_rv(error, reply->rv, "the server returned error 0x%" PRIx64, reply->rv);
+        km_error_set(error, "the server returned error 0x%" PRIx64, reply->rv);
     if (remedy)
-        km_error_set(error, "%s%s%s", error->reason, reply->is_wrong_role ? ", so " : "; ", remedy);
+        km_error_advise(error, "%s", remedy);
 
     request->approval_id = reply->approval_id;
     snprintf(request->rule, sizeof(request->rule), "%s", reply->rule);
-    snprintf(request->remedy, sizeof(request->remedy), "%s", remedy ? remedy : reply->remedy);
 }
 
 static enum objection objection_of(CK_RV rv)
@@ -230,11 +227,8 @@ bool cluster_is_refusal(enum km_err err)
 
 static void add_reference(uint64_t id, struct km_error *error)
 {
-    char reference[KM_REFERENCE_SIZE];
-
     error->request.id = id;
-    km_error_set(error, "%s %s", error->reason,
-                 km_request_reference(id, error->request.rule, reference));
+    km_request_reference(id, error->request.rule, error->request.reference);
 }
 
 void cluster_free_reply(Kmw__Reply **reply)
@@ -269,8 +263,8 @@ static enum km_err send_request(struct km_client *client, Kmw__Request *request,
         error->request = (struct km_failed_request){0};
 
     enum km_err cause = km_client_try_call(client, request, true /* retryable */, &reply, &causes);
-    enum km_err err =
-        cause ? describe_failure(cause, causes.reason, error) : check_reply(request, reply, error);
+    enum km_err err = cause ? describe_failure(cause, KM_ERROR_TEXT(&causes), error)
+                            : check_reply(request, reply, error);
 
     assert(err || reply);
     if (err && error && (reply || cause == KM_ERR_UNDECIDED))
@@ -309,15 +303,8 @@ enum km_err cluster_try_register(struct km_client *client, Kmw__Change *ret, str
 
 bool cluster_is_same_error(const struct km_error *a, const struct km_error *b)
 {
-    char reference[KM_REFERENCE_SIZE];
-    size_t len = strlen(a->reason);
-
-    if (strlen(b->reason) != len || strcmp(a->request.rule, b->request.rule) != 0)
-        return false;
-
-    if (a->request.id != 0)
-        len -= MIN(len, strlen(km_request_reference(a->request.id, a->request.rule, reference)));
-    return memcmp(a->reason, b->reason, len) == 0;
+    return strcmp(a->cause, b->cause) == 0 && strcmp(a->remedy, b->remedy) == 0 &&
+           strcmp(a->request.rule, b->request.rule) == 0;
 }
 
 enum km_err call_find_token(struct km_client *client, const char *label, Kmw__Reply **ret_reply,
@@ -342,7 +329,7 @@ enum km_err call_find_token(struct km_client *client, const char *label, Kmw__Re
 
     if (n == 0)
         return km_fail(error, KM_ERR_NO_TOKEN,
-                       "there is no token '%s', or the policy hides it from this identity; "
+                       "there is no token '%s', or the policy hides it from this identity" KM_REMEDY
                        "see `keymoot token list`",
                        label);
     if (n > 1)

@@ -35,7 +35,7 @@
 
 #define TOKEN_ID_LEN 16
 
-#define CLUSTER_MALFORMED_REPLY "the server's reply is malformed; check its version"
+#define CLUSTER_MALFORMED_REPLY "the server's reply is malformed" KM_REMEDY "check its version"
 
 /* Frees `*reply`, which may be NULL. */
 void cluster_free_reply(Kmw__Reply **reply);

@@ -327,10 +327,11 @@ enum km_err key_resolve(struct login *login, struct key_selector *selector, stru
         KM_TRY(complete_pair(&source, selector, ret, error));
 
     if (ret->n == 0) {
-        km_fail_rv(error, CKR_OBJECT_HANDLE_INVALID,
-                   "the token has no such key, or the policy hides it from this identity%s; %s",
-                   selector->needs_private_keys ? ", or it lacks CKA_PRIVATE" : "",
-                   key_explain_no_match(selector, login_get_token(login)));
+        km_fail_rv(
+            error, CKR_OBJECT_HANDLE_INVALID,
+            "the token has no such key, or the policy hides it from this identity%s" KM_REMEDY "%s",
+            selector->needs_private_keys ? ", or it lacks CKA_PRIVATE" : "",
+            key_explain_no_match(selector, login_get_token(login)));
         return KM_ERR_NOT_FOUND;
     }
 
@@ -341,8 +342,8 @@ enum km_err key_resolve(struct login *login, struct key_selector *selector, stru
         return KM_OK;
 
     km_fail_rv(error, CKR_TEMPLATE_INCOMPLETE,
-               "this names more than one key; select one with --object, as `keymoot key list "
-               "--json` shows it");
+               "this names more than one key" KM_REMEDY
+               "select one with --object, as `keymoot key list --json` shows it");
     return KM_ERR_ARG;
 }
 
@@ -356,7 +357,7 @@ static enum km_err find_object_of(struct login *login, const Kmw__KeyInfo *key, 
     KM_TRY(login_try_find_key(login, key, name, &reply, &object, error));
     if (!km_bytes_equal(object->series, key->series)) {
         km_fail_rv(error, CKR_TEMPLATE_INCOMPLETE,
-                   "another key has the label and id of '%s'; rename one of them", name);
+                   "another key has the label and id of '%s'" KM_REMEDY "rename one of them", name);
         return KM_ERR_ARG;
     }
 

@@ -120,7 +120,7 @@ const struct key_algorithm *key_algorithm_find(const char *name, struct km_error
             append_name(names, algorithms[i].name);
     }
 
-    km_error_set(error, "there is no algorithm '%s'; choose one of:%s", name, names);
+    km_error_set(error, "there is no algorithm '%s'" KM_REMEDY "choose one of:%s", name, names);
     return NULL;
 }
 
@@ -138,8 +138,8 @@ static const struct key_purpose *find_purpose(CK_KEY_TYPE type, const char *name
         append_name(names, purposes[i].name);
     }
 
-    km_error_set(error, "--usage %.*s does not fit this algorithm; choose one of:%s", (int)len,
-                 name, names);
+    km_error_set(error, "--usage %.*s does not fit this algorithm" KM_REMEDY "choose one of:%s",
+                 (int)len, name, names);
     return NULL;
 }
 
@@ -175,8 +175,8 @@ static enum km_err read_mechanisms(const char *list, struct new_key *key, struct
         if (!mech ||
             (mech->key_type != KM_KEY_TYPE_ANY && !km_mech_accepts_key_type(mech, key->type)))
             return km_fail(error, KM_ERR_ARG,
-                           "'%.*s' is not a mechanism for this algorithm; see "
-                           "docs/reference/mechanisms.md",
+                           "'%.*s' is not a mechanism for this algorithm" KM_REMEDY
+                           "see docs/reference/mechanisms.md",
                            (int)len, list);
         if (key->mechanisms_len == sizeof(key->mechanisms))
             return km_fail(error, KM_ERR_ARG, "--mechanisms takes at most %d names",
@@ -256,7 +256,7 @@ static enum km_err restrict_results(struct new_key *key, struct km_error *error)
     if (key->options->has_readable_results && key->imposed_type == 0)
         return km_fail(error, KM_ERR_ARG,
                        "--readable-results is only for a secret key with --usage derive, or an "
-                       "imported key with --usage wrap; leave it out");
+                       "imported key with --usage wrap" KM_REMEDY "leave it out");
     if (key->options->has_readable_results || key->imposed_type == 0)
         return KM_OK;
 

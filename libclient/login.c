@@ -163,7 +163,7 @@ static enum km_err send_pin(struct login *login, struct access *access, struct k
     enum km_err err = cluster_try_call(login->client, &request, &reply, error);
     if (err != KM_OK) {
         login->is_pin_refused = error->rv == CKR_PIN_INCORRECT;
-        km_error_set(error, "cannot log in to token '%s': %s", login->label, error->reason);
+        km_error_amend(error, "cannot log in to token '%s': %s", login->label, error->cause);
         return err;
     }
 
@@ -188,7 +188,7 @@ static enum km_err get_ticket(struct login *login, const Kmw__TokenInfo *token,
 
     if (!login->has_pin)
         return km_fail(error, KM_ERR_NO_ACCESS,
-                       "the policy does not waive the PIN of token '%s' for this workload; "
+                       "the policy does not waive the PIN of token '%s' for this workload" KM_REMEDY
                        "ask an officer to add the token to its without_pin, or use --pin-file",
                        login->label);
 
@@ -206,7 +206,8 @@ static enum km_err log_in(struct login *login, struct access *ret, struct km_err
     /* Repeating a wrong PIN would fill the audit log. */
     if (login->is_pin_refused)
         return km_fail(error, KM_ERR_WRONG_PIN,
-                       "token '%s' has refused the PIN; correct the PIN file", login->label);
+                       "token '%s' has refused the PIN" KM_REMEDY "correct the PIN file",
+                       login->label);
 
     KM_TRY(call_find_token(login->client, login->label, &list, &token, error));
 
@@ -235,7 +236,7 @@ static enum km_err renew_access(struct login *login, struct access *access, stru
     enum km_err err = login->err;
     *access = login->access;
     if (err != KM_OK) {
-        km_error_copy(error, login->error.reason, login->error.cause_len);
+        km_error_copy(error, &login->error);
         error->request = login->error.request;
     }
 
@@ -436,11 +437,12 @@ static enum km_err find_one(struct login *login, uint64_t class, struct key_temp
     if (n == 0)
         km_fail_rv(error, CKR_OBJECT_HANDLE_INVALID,
                    "token '%s' has no %s '%s', or the policy hides it from this identity, or it "
-                   "lacks CKA_PRIVATE; see `keymoot %s list`",
+                   "lacks CKA_PRIVATE" KM_REMEDY "see `keymoot %s list`",
                    login->label, kind, label, kind);
     else
         km_fail_rv(error, CKR_TEMPLATE_INCOMPLETE,
-                   "several objects in token '%s' have the label '%s'; rename all but one",
+                   "several objects in token '%s' have the label '%s'" KM_REMEDY
+                   "rename all but one",
                    login->label, label);
     return n == 0 ? KM_ERR_NOT_FOUND : KM_ERR_ARG;
 }

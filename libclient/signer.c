@@ -66,8 +66,8 @@ enum km_err signer_try_open(struct login *login, const Kmw__KeyInfo *version, st
         return KM_OK;
 
     km_fail_rv(error, CKR_KEY_TYPE_INCONSISTENT,
-               "cannot decode the key's CKA_PUBLIC_KEY_INFO; check that OpenSSL on this machine "
-               "supports %s",
+               "cannot decode the key's CKA_PUBLIC_KEY_INFO" KM_REMEDY
+               "check that OpenSSL on this machine supports %s",
                version->algorithm);
     return KM_ERR_UNSUPPORTED;
 }
@@ -316,7 +316,7 @@ enum km_err signer_try_sign(const struct signer *signer, ProtobufCBinaryData inp
         return KM_OK;
 
     return km_fail(error, KM_ERR_CRYPTO,
-                   "the signature does not match the key's CKA_PUBLIC_KEY_INFO (%s); "
+                   "the signature does not match the key's CKA_PUBLIC_KEY_INFO (%s)" KM_REMEDY
                    "check the server's back end",
                    km_openssl_reason());
 }

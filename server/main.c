@@ -151,7 +151,7 @@ static void on_hangup(uv_signal_t *handle, int signal)
         km_server_conf_fini(&conf);
         km_log(KM_LOG_INFO, "reloaded the log level");
     } else {
-        km_log(KM_LOG_ERROR, "reload failed: %s", error.reason);
+        km_log(KM_LOG_ERROR, "reload failed: %s", KM_ERROR_TEXT(&error));
     }
 
     km_server_reload_certificates(daemon->server);
@@ -220,8 +220,8 @@ static bool await_tls_key(const struct km_server_conf *conf)
     sigprocmask(SIG_BLOCK, &signals, &before);
 
     while (km_tls_key_read(conf->key, KM_ROLE_SERVER, NULL, &error) == KM_ERR_BUSY) {
-        if (strcmp(error.reason, logged.reason) != 0) {
-            km_log(KM_LOG_ERROR, "waiting to start: %s", error.reason);
+        if (strcmp(KM_ERROR_TEXT(&error), KM_ERROR_TEXT(&logged)) != 0) {
+            km_log(KM_LOG_ERROR, "waiting to start: %s", KM_ERROR_TEXT(&error));
             logged = error;
         }
 
@@ -242,11 +242,11 @@ static bool await_tls_key(const struct km_server_conf *conf)
 static int fail_to_start(const struct km_server_conf *conf, enum km_err err, struct km_error *error)
 {
     if (err == KM_ERR_CORRUPT)
-        km_error_set(error, "%s (" KM_DAMAGED_DATA_ADVICE ")", error->reason);
+        km_error_amend(error, "%s (" KM_DAMAGED_DATA_ADVICE ")", error->cause);
 
-    km_log(KM_LOG_ERROR, "cannot start: %s", error->reason);
+    km_log(KM_LOG_ERROR, "cannot start: %s", KM_ERROR_TEXT(error));
     if (strcmp(conf->log, "stderr"))
-        fprintf(stderr, "keymootd: cannot start: %s\n", error->reason);
+        fprintf(stderr, "keymootd: cannot start: %s\n", KM_ERROR_TEXT(error));
     return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;
 }
 
@@ -361,7 +361,7 @@ int main(int argc, char **argv)
         return EXIT_FAILURE;
 
     if (parse_arguments(argc, argv, &args, &error) != KM_OK) {
-        fprintf(stderr, "keymootd: %s; see `keymootd --help`\n", error.reason);
+        fprintf(stderr, "keymootd: %s; see `keymootd --help`\n", KM_ERROR_TEXT(&error));
         return EXIT_USAGE;
     }
 
@@ -390,7 +390,7 @@ int main(int argc, char **argv)
 
     enum km_err err = km_server_conf_read(args.config, &daemon.conf, &error);
     if (err) {
-        fprintf(stderr, "keymootd: %s%s\n", error.reason,
+        fprintf(stderr, "keymootd: %s%s\n", KM_ERROR_TEXT(&error),
                 km_file_exists(args.config) ? "" : "; --config takes a server.conf");
         return EXIT_CONF;
     }

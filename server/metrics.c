@@ -566,11 +566,11 @@ static enum km_http_status write_health(void *arg, const struct km_http_caller *
         return status;
     }
 
-    fprintf(out, "%s\n", is_healthy ? "ok" : error.reason);
+    fprintf(out, "%s\n", is_healthy ? "ok" : KM_ERROR_TEXT(&error));
 
     km_audit_status(metrics->audit, &audit);
     for (size_t i = 0; i < audit.n_warnings; i++)
-        fprintf(out, "warning: %s\n", audit.warnings[i].reason);
+        fprintf(out, "warning: %s\n", KM_ERROR_TEXT(&audit.warnings[i]));
     return status;
 }
 

@@ -172,7 +172,7 @@ static void on_fatal(void *arg, const char *why)
     km_log(KM_LOG_ERROR, "this server must stop: %s", why);
     if (server->replica && km_replica_is_superseded(server->replica) &&
         km_data_dir_mark_superseded(server->conf, why, &error) != KM_OK)
-        km_log(KM_LOG_ERROR, "%s; do not start this server again", error.reason);
+        km_log(KM_LOG_ERROR, "%s; do not start this server again", KM_ERROR_TEXT(&error));
 
     server->is_failed = true;
     uv_async_send(&server->fatal);
@@ -284,7 +284,7 @@ static enum km_err start_state(struct km_server *server, struct km_error *error)
 
     enum km_err err = open_logs(server, &dir);
     if (err)
-        km_error_copy(error, dir.error.reason, dir.error.cause_len);
+        km_error_copy(error, &dir.error);
     km_data_dir_close(&dir);
     if (err)
         return err;
@@ -511,7 +511,7 @@ void km_server_reload_certificates(struct km_server *server)
         return;
 
     if (km_tls_new_client_side(server_tls, &client_tls, &error) != KM_OK) {
-        km_log(KM_LOG_WARN, "keeping the previous certificates: %s", error.reason);
+        km_log(KM_LOG_WARN, "keeping the previous certificates: %s", KM_ERROR_TEXT(&error));
         km_tls_unref(server_tls);
         return;
     }

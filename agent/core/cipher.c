@@ -168,7 +168,8 @@ static enum km_err explain_failed_unwrap(const struct agent_cipher *cipher,
                        "the ciphertext was modified, or was made with other associated data");
 
     return km_fail(error, KM_ERR_ARG,
-                   "the ciphertext names another key; see `keymoot key show --object %s`",
+                   "the ciphertext names another key" KM_REMEDY
+                   "see `keymoot key show --object %s`",
                    km_hex_encode(origin->series, SERIES_LEN, hex, sizeof(hex)));
 }
 
@@ -187,8 +188,8 @@ enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData
         return km_fail(error, KM_ERR_ARG, "the ciphertext was %s", km_err_text(KM_ERR_TOO_OLD));
     if (memcmp(ciphertext.data, formats[cipher->format], FORMAT_LEN) != 0)
         return km_fail(error, KM_ERR_ARG,
-                       "the ciphertext has an unknown format; it is damaged or needs a newer "
-                       "release of keymoot");
+                       "the ciphertext has an unknown format" KM_REMEDY
+                       "it is damaged or needs a newer release of keymoot");
     if (ciphertext.len < OVERHEAD)
         return km_fail(error, KM_ERR_ARG, TOO_SHORT);
 
@@ -225,9 +226,10 @@ enum km_err agent_decrypt_vault_format(const struct agent_cipher *cipher,
 
     /* A caller who chose the associated data could unwrap the data keys of every format. */
     if (cipher->associated_data.len > 0)
-        return km_fail(error, KM_ERR_ARG,
-                       "a ciphertext in Vault's format is accepted only without associated data; "
-                       "decrypt it with Vault, and encrypt the text again");
+        return km_fail(
+            error, KM_ERR_ARG,
+            "a ciphertext in Vault's format is accepted only without associated data" KM_REMEDY
+            "decrypt it with Vault, and encrypt the text again");
 
     KM_TRY(key_request_gcm(cipher->login, &wrapping, &iv, data, &reply, error));
 

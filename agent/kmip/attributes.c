@@ -210,8 +210,8 @@ enum kmip_result kmip_check_name(struct kmip_call *call, struct ttlv attribute)
             return KMIP_OK;
 
     return KMIP_FAIL(call, KMIP_INVALID_FIELD,
-                     "KMIP has no attribute '%.*s'; check its spelling, or begin a custom name "
-                     "with x-",
+                     "KMIP has no attribute '%.*s'" KM_REMEDY
+                     "check its spelling, or begin a custom name with x-",
                      NAME_OF(attribute));
 }
 
@@ -249,7 +249,7 @@ enum kmip_result kmip_check_attributes(struct kmip_call *call, struct ttlv list)
             return KMIP_FAIL(call, KMIP_INVALID_FIELD, "a request has at most %d attributes",
                              ATTRIBUTES_PER_LIST_MAX);
         if (check_attribute(attribute, &error))
-            return KMIP_FAIL(call, KMIP_INVALID_FIELD, "%s", error.reason);
+            return KMIP_FAIL(call, KMIP_INVALID_FIELD, "%s", KM_ERROR_TEXT(&error));
     }
 
     return KMIP_OK;
@@ -611,13 +611,14 @@ static enum kmip_result set_for_client(struct kmip_call *call, struct ttlv attri
     /* The standard allows several names, so it has another code for a server's limit. */
     if (index > 0 && is_named(attribute, "Name"))
         return KMIP_FAIL(call, KMIP_INDEX_OUT_OF_BOUNDS,
-                         "an object can have only one name; change it with Modify Attribute");
+                         "an object can have only one name" KM_REMEDY
+                         "change it with Modify Attribute");
     if (index > 0 && rule.access != ANY_NUMBER)
         return KMIP_FAIL(call, KMIP_INVALID_FIELD, "an object can have only one '%s'", rule.name);
 
     if (index > INDEX_MAX)
         return KMIP_FAIL(call, KMIP_INDEX_OUT_OF_BOUNDS,
-                         "'%.*s' has no further index; delete its last instance",
+                         "'%.*s' has no further index" KM_REMEDY "delete its last instance",
                          NAME_OF(attribute));
 
     draft->edited = name_of(attribute);
@@ -631,7 +632,8 @@ static enum kmip_result set_for_client(struct kmip_call *call, struct ttlv attri
     const bool uses_reserve = draft->out.len > KMIP_ATTRIBUTES_MAX - KMIP_ATTRIBUTES_RESERVE;
     if (draft->out.is_full || (uses_reserve && rule.type != TTLV_DATE))
         return KMIP_FAIL(call, KMIP_INVALID_FIELD,
-                         "with '%.*s', the object's attributes exceed %d bytes; shorten them",
+                         "with '%.*s', the object's attributes exceed %d bytes" KM_REMEDY
+                         "shorten them",
                          NAME_OF(attribute), KMIP_ATTRIBUTES_MAX - KMIP_ATTRIBUTES_RESERVE);
     return KMIP_OK;
 }
@@ -670,7 +672,8 @@ static enum kmip_result add_or_modify(struct kmip_call *call, bool adds)
         return KMIP_FAIL(call, KMIP_MISSING_DATA, "the request has no attribute");
     if (adds && ttlv_find(attribute, TAG_ATTRIBUTE_INDEX).tag)
         return KMIP_FAIL(call, KMIP_INVALID_FIELD,
-                         "the server assigns the index of a new attribute; omit Attribute Index");
+                         "the server assigns the index of a new attribute" KM_REMEDY
+                         "omit Attribute Index");
 
     /* The first name that a client adds replaces the default, which is the identifier. */
     if (is_named(attribute, "Name") &&
@@ -690,10 +693,11 @@ static enum kmip_result add_or_modify(struct kmip_call *call, bool adds)
                          "'%s' is read-only, or can no longer be changed", rule.name);
     if (adds && next > 0 && rule.access != ANY_NUMBER && !is_named(attribute, "Name"))
         return KMIP_FAIL(call, KMIP_ILLEGAL_OPERATION,
-                         "the object can have only one '%s'; use Modify Attribute", rule.name);
+                         "the object can have only one '%s'" KM_REMEDY "use Modify Attribute",
+                         rule.name);
     if (!adds && !find_instance(list, name_of(attribute), index).tag)
         return KMIP_FAIL(call, next == 0 ? KMIP_INVALID_FIELD : KMIP_ITEM_NOT_FOUND,
-                         "the object has no '%.*s' with this index; use Add Attribute",
+                         "the object has no '%.*s' with this index" KM_REMEDY "use Add Attribute",
                          NAME_OF(attribute));
 
     kmip_draft_copy(&call->object, &draft);
@@ -729,8 +733,8 @@ static enum kmip_result keep_next_index(struct kmip_call *call, ProtobufCBinaryD
     if (level < KMIP_ATTRIBUTES_LEVEL)
         return KMIP_FAIL(
             call, KMIP_FEATURE_NOT_SUPPORTED,
-            "the later instances of '%.*s' keep their indexes only from feature level "
-            "%d; delete them first, or ask an operator to run `keymoot cluster upgrade`",
+            "the later instances of '%.*s' keep their indexes only from feature level %d" KM_REMEDY
+            "delete them first, or ask an operator to run `keymoot cluster upgrade`",
             NAME_OF(next), KMIP_ATTRIBUTES_LEVEL);
 
     set_instance(draft, name, index + 1, value_of(next), true /* stores_index */);

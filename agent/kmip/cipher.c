@@ -56,7 +56,8 @@ static enum kmip_result read_mechanism(struct kmip_call *call, Kmw__Mechanism *r
         return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED,
                          "only AES-GCM, and AES-CBC with PKCS5 or no padding, are supported");
     if (mode == MODE_CBC && (ret->aad.len > 0 || tag.value.len > 0))
-        return KMIP_FAIL(call, KMIP_INVALID_FIELD, "CBC cannot authenticate data; use GCM");
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+                         "CBC cannot authenticate data" KM_REMEDY "use GCM");
     if (mode == MODE_CBC)
         return KMIP_OK;
 
@@ -105,7 +106,8 @@ static enum kmip_result read_iv_len(struct kmip_call *call, bool is_gcm, size_t 
 
     if (bits != 8 * usual && bits != 8 * (int64_t)BLOCK_LEN)
         return KMIP_FAIL(call, KMIP_INVALID_FIELD,
-                         "a random IV has 128 bits, or with GCM 96; correct the IV Length");
+                         "a random IV has 128 bits, or with GCM 96" KM_REMEDY
+                         "correct the IV Length");
 
     *ret = (size_t)bits / 8;
     return KMIP_OK;

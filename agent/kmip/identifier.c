@@ -105,7 +105,7 @@ enum kmip_result kmip_uid_find(struct kmip_call *call, ProtobufCBinaryData uid,
     KM_TRY(find_holders(call, uid, &holders));
     if (holders.n_present > 1)
         return KMIP_FAIL(call, KMIP_GENERAL_FAILURE,
-                         "several keys have the identifier %.*s; see `keymoot key list`",
+                         "several keys have the identifier %.*s" KM_REMEDY "see `keymoot key list`",
                          (int)uid.len, (char *)uid.data);
 
     kmw__reply__free_unpacked(call->page, NULL);
@@ -129,14 +129,15 @@ static enum kmip_result keep_uid(struct kmip_call *call, ProtobufCBinaryData uid
     /* Otherwise a client could put its own value in the place of an erased or lost key. */
     if (is_reserved(call, uid))
         return KMIP_FAIL(call, KMIP_INVALID_FIELD,
-                         "only keymoot gives identifiers of %d hexadecimal digits; register the "
-                         "key without one",
+                         "only keymoot gives identifiers of %d hexadecimal digits" KM_REMEDY
+                         "register the key without one",
                          2 * KM_KMIP_RANDOM_ID_LEN);
 
     KM_TRY(find_holders(call, uid, &holders));
     if (holders.n_present + holders.n_destroyed > 0)
         return KMIP_FAIL(call, KMIP_INVALID_FIELD,
-                         "object %.*s exists already, or waits to be erased; use another namespace",
+                         "object %.*s exists already, or waits to be erased" KM_REMEDY
+                         "use another namespace",
                          (int)uid.len, (char *)uid.data);
 
     km_kmip_id_keep(call->caller->name_space, uid, ret);

@@ -330,7 +330,7 @@ static void authenticate(struct connection *connection)
 
     if (is_open && err == KM_ERR_TLS) {
         KM_LOG_LIMITED(KM_LOG_WARN, "TLS handshake with %s failed: %s", connection->peer,
-                       error.reason);
+                       KM_ERROR_TEXT(&error));
         listener->metrics.n_failed_handshakes++;
     }
 }
@@ -468,7 +468,7 @@ static void *run_listener(void *arg)
         (void)poll(&incoming, 1, TICK_MS);
         check_connections(listener);
         if (update_certificate(listener, &error) != KM_OK)
-            km_log(KM_LOG_WARN, "keeping the previous KMIP certificate: %s", error.reason);
+            km_log(KM_LOG_WARN, "keeping the previous KMIP certificate: %s", KM_ERROR_TEXT(&error));
 
         /* One share each for confirmed, unconfirmed, and dropped but unfinished connections. */
         if (!listener->is_stopping &&
@@ -511,14 +511,16 @@ static enum cli_exit start(struct kmip_listener *listener, struct kmip_settings 
 
     listener->fd = km_tcp_listen(settings->address, &error);
     if (listener->fd < 0)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s; choose another --kmip-listen",
-                              error.reason);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "cannot listen on %s" KM_REMEDY "choose another --kmip-listen",
+                              KM_ERROR_TEXT(&error));
 
     if (settings->metrics_address &&
         km_http_open(settings->metrics_address, NULL /* tls */, NULL /* data_dir */,
                      kmip_metrics_pages, &listener->metrics, &listener->http, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s; choose another --kmip-metrics",
-                              error.reason);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "cannot listen on %s" KM_REMEDY "choose another --kmip-metrics",
+                              KM_ERROR_TEXT(&error));
 
     if (pthread_create(&listener->thread, NULL, run_listener, listener) != 0)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot start a thread");

@@ -97,7 +97,7 @@ static enum kmip_result check_fields(struct kmip_call *call)
 
     if (kmip_attribute(conditions_of(call), "Digest").tag)
         return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED,
-                         "a search by Digest is not supported; use the name");
+                         "a search by Digest is not supported" KM_REMEDY "use the name");
     return KMIP_OK;
 }
 

@@ -20,7 +20,7 @@
 #define ATTEMPTS_MAX 32         /* of an operation whose object others change meanwhile */
 
 /* Room for all items of a batch to fail, each with its id and its reason. */
-#define FAILURES_LEN_MAX (KMIP_REQUEST_MAX + BATCH_ITEMS_MAX * (KM_ERROR_REASON_MAX + 128))
+#define FAILURES_LEN_MAX (KMIP_REQUEST_MAX + BATCH_ITEMS_MAX * (KM_ERROR_CAUSE_MAX + 128))
 
 enum { BATCH_CONTINUE = 1, BATCH_STOP, BATCH_UNDO };
 enum { STATUS_SUCCESS, STATUS_FAILED };
@@ -142,7 +142,8 @@ static enum kmip_result check_once(struct kmip_call *call, struct ttlv parent, u
 
     if (tag)
         return KMIP_FAIL(call, KMIP_INVALID_MESSAGE,
-                         "the field with the tag 0x%06x is repeated; give it once", (unsigned)tag);
+                         "the field with the tag 0x%06x is repeated" KM_REMEDY "give it once",
+                         (unsigned)tag);
     return KMIP_OK;
 }
 
@@ -167,10 +168,11 @@ static enum kmip_result execute(struct kmip_call *call, struct ttlv item)
 
     call->payload = ttlv_find(item, TAG_REQUEST_PAYLOAD);
     if (call->caller->refusal != KMIP_OK)
-        return KMIP_FAIL(call, call->caller->refusal, "%s", call->caller->refusal_error.reason);
+        return KMIP_FAIL(call, call->caller->refusal, "%s",
+                         KM_ERROR_TEXT(&call->caller->refusal_error));
     if (!operation)
         return KMIP_FAIL(call, KMIP_OPERATION_NOT_SUPPORTED,
-                         "operation 0x%02x is not supported; Query lists those that are",
+                         "operation 0x%02x is not supported" KM_REMEDY "Query lists those that are",
                          (unsigned)ttlv_find_number(item, TAG_OPERATION, 0));
 
     for (struct ttlv extension = {0}; ttlv_next(item, TAG_MESSAGE_EXTENSION, &extension);)
@@ -221,8 +223,8 @@ static enum kmip_result attempt(struct kmip_call *call, struct ttlv item, size_t
 
     if (result == KMIP_OK && (call->out->is_full || call->out->len > len_max))
         result = KMIP_FAIL(call, KMIP_RESPONSE_TOO_LARGE,
-                           "the operation was done, but its response exceeds %zu bytes; ask for "
-                           "less at once",
+                           "the operation was done, but its response exceeds %zu bytes" KM_REMEDY
+                           "ask for less at once",
                            len_max);
     if (result != KMIP_OK)
         ttlv_truncate(call->out, start);
@@ -233,9 +235,9 @@ static enum kmip_result attempt(struct kmip_call *call, struct ttlv item, size_t
 static void finish_item(struct kmip_call *call, struct ttlv item, enum kmip_result result)
 {
     const struct operation *operation = operation_of(item);
-    const char *reason = result == KMIP_OK ? "" : call->error.reason;
+    const char *reason = result == KMIP_OK ? "" : km_error_flatten(&call->error);
 
-    km_sanitize_text(call->error.reason);
+    km_error_sanitize(&call->error);
     call->caller->on_result(call->caller->arg, operation ? operation->name : "Other", result,
                             reason);
     if (result == KMIP_OK)
@@ -308,7 +310,8 @@ static enum kmip_result decode(struct kmip_call *call, ProtobufCBinaryData reque
 
     if (ret->tag != TAG_REQUEST_MESSAGE || minor < 0)
         return KMIP_FAIL(call, KMIP_INVALID_MESSAGE,
-                         "this version or kind of message is not supported; use KMIP 1.0 to 1.4");
+                         "this version or kind of message is not supported" KM_REMEDY
+                         "use KMIP 1.0 to 1.4");
     call->minor = MIN(minor, MINOR_MAX);
 
     KM_TRY(check_once(call, *ret, TAG_BATCH_ITEM));
@@ -328,7 +331,7 @@ static enum kmip_result decode(struct kmip_call *call, ProtobufCBinaryData reque
                          BATCH_ITEMS_MAX);
     if (n_items > 1 && ttlv_find_number(header, TAG_BATCH_ERROR_CONTINUATION, 0) == BATCH_UNDO)
         return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED,
-                         "undoing a batch is not supported; use Stop or Continue");
+                         "undoing a batch is not supported" KM_REMEDY "use Stop or Continue");
     return KMIP_OK;
 }
 

@@ -69,7 +69,8 @@ static enum kmip_result read_object(struct kmip_call *call, const Kmw__Object *k
         defect = "has no id, or too long an id or label";
     if (defect)
         return KMIP_FAIL(call, KMIP_GENERAL_FAILURE,
-                         "key '%.*s' %s; give it a label outside of the namespace, or destroy it",
+                         "key '%.*s' %s" KM_REMEDY
+                         "give it a label outside of the namespace, or destroy it",
                          (int)MIN(label.len, KM_KMIP_NAME_MAX), (char *)label.data, defect);
 
     if (km_attr_find(key->attrs, key->n_attrs, CKA_KEYMOOT_KMIP))
@@ -209,7 +210,7 @@ static enum kmip_result check_format(struct kmip_call *call, int64_t format)
     if (format == FORMAT_RAW || format == FORMAT_OPAQUE)
         return KMIP_OK;
     return KMIP_FAIL(call, KMIP_KEY_FORMAT_NOT_SUPPORTED,
-                     "this key format is not supported; use Raw");
+                     "this key format is not supported" KM_REMEDY "use Raw");
 }
 
 enum kmip_result kmip_register(struct kmip_call *call)
@@ -261,7 +262,7 @@ static enum kmip_result mark_served(struct kmip_call *call)
     enum kmip_result result = kmip_store_update(call, &draft);
     if (result != KMIP_OK)
         return KMIP_FAIL(call, result, "cannot mark the key as fetched through KMIP: %s",
-                         call->error.reason);
+                         KM_ERROR_TEXT(&call->error));
     return KMIP_OK;
 }
 
@@ -332,7 +333,8 @@ enum kmip_result kmip_put_digest(struct kmip_call *call)
 
     const struct ttlv material = ttlv_find(ttlv_end(call->out, start), TAG_KEY_MATERIAL);
     if (!material.tag)
-        return KMIP_FAIL(call, KMIP_RESPONSE_TOO_LARGE, "the response is full; ask for less");
+        return KMIP_FAIL(call, KMIP_RESPONSE_TOO_LARGE,
+                         "the response is full" KM_REMEDY "ask for less");
     if (!SHA256(material.value.data, material.value.len, digest))
         return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, "cannot compute the digest");
     ttlv_truncate(call->out, start);
@@ -397,7 +399,7 @@ enum kmip_result kmip_revoke(struct kmip_call *call)
 enum kmip_result kmip_destroy(struct kmip_call *call)
 {
     if (call->object.state == KMIP_ACTIVE)
-        return KMIP_FAIL(call, KMIP_PERMISSION_DENIED, "object %s is active; revoke it first",
-                         call->object.uid);
+        return KMIP_FAIL(call, KMIP_PERMISSION_DENIED,
+                         "object %s is active" KM_REMEDY "revoke it first", call->object.uid);
     return kmip_store_destroy(call);
 }

@@ -182,7 +182,8 @@ static enum kmip_result commit(struct kmip_call *call, ProtobufCMessage *body,
 
     if (!ttlv_end(&draft->out, 0 /* start */).tag)
         return KMIP_FAIL(call, KMIP_INVALID_FIELD,
-                         "the object's attributes are too long; use Delete Attribute first");
+                         "the object's attributes are too long" KM_REMEDY
+                         "use Delete Attribute first");
 
     add_label(call, draft->name, label, template);
     key_template_add(template, CKA_KEYMOOT_KMIP, draft->out.data, draft->out.len);
@@ -199,11 +200,13 @@ static enum kmip_result commit(struct kmip_call *call, ProtobufCMessage *body,
 
     KM_TRY(kmip_store_next(call, &search, &other));
     if (other && other->state == KMW__KEY_STATE__KEY_DESTROYED)
-        return KMIP_FAIL(call, conflict,
-                         "key '%s' keeps its name until it is erased; choose another name", label);
+        return KMIP_FAIL(
+            call, conflict,
+            "key '%s' keeps its name until it is erased" KM_REMEDY "choose another name", label);
     if (other)
         return KMIP_FAIL(call, conflict,
-                         "key '%s' exists already; locate it, or choose another name", label);
+                         "key '%s' exists already" KM_REMEDY "locate it, or choose another name",
+                         label);
     return result;
 }
 
@@ -316,8 +319,8 @@ enum kmip_result kmip_store_export(struct kmip_call *call)
     const Kmw__Attr *attr = km_attr_find(object->attrs, object->n_attrs, CKA_VALUE);
     if (!attr)
         return KMIP_FAIL(call, refusal_of_export(call),
-                         "key %s cannot leave the cluster; use Encrypt and Decrypt, or a key that "
-                         "was created with --readable",
+                         "key %s cannot leave the cluster" KM_REMEDY
+                         "use Encrypt and Decrypt, or a key that was created with --readable",
                          call->object.uid);
 
     ttlv_put_item(call->out, TAG_KEY_MATERIAL,

@@ -177,13 +177,15 @@ static enum km_err execute(struct grpc_call *call, void *arg, struct km_arena *a
     len = ntohl(len);
 
     if (!call->method)
-        return km_fail(error, KM_ERR_UNSUPPORTED, "unknown method; use version 2 of the KMS API");
+        return km_fail(error, KM_ERR_UNSUPPORTED,
+                       "unknown method" KM_REMEDY "use version 2 of the KMS API");
     if (call->is_too_large)
         return km_fail(error, KM_ERR_TOO_LARGE, "the request exceeds %d bytes", GRPC_MESSAGE_MAX);
     if (call->len < PREFIX_LEN || call->len - PREFIX_LEN != len)
         return km_fail(error, KM_ERR_ARG, "the request is not exactly one message");
     if (call->body[0] != 0)
-        return km_fail(error, KM_ERR_UNSUPPORTED, "the request is compressed; turn that off");
+        return km_fail(error, KM_ERR_UNSUPPORTED,
+                       "the request is compressed" KM_REMEDY "turn that off");
 
     /* Clients may send fields that we do not know, which km_message_decode would refuse. */
     const ProtobufCMessage *request = protobuf_c_message_unpack(
@@ -227,15 +229,16 @@ static bool answer(struct grpc_connection *connection)
     if (!err)
         return nghttp2_submit_response(connection->session, call->stream, headers, 2, &body) == 0;
 
-    KM_LOG_LIMITED(KM_LOG_WARN, "%s: %s", call->method ? call->method->path : "gRPC", error.reason);
+    KM_LOG_LIMITED(KM_LOG_WARN, "%s: %s", call->method ? call->method->path : "gRPC",
+                   KM_ERROR_TEXT(&error));
 
     /* gRPC wants these bytes percent-encoded. Replace them, since the log has the exact text. */
-    for (char *at = error.reason; *at != '\0'; at++)
+    for (char *at = km_error_flatten(&error); *at != '\0'; at++)
         if (*at < ' ' || *at > '~' || *at == '%')
             *at = '?';
 
     headers[2] = header("grpc-status", status_of(err));
-    headers[3] = header("grpc-message", error.reason);
+    headers[3] = header("grpc-message", error.cause);
     return nghttp2_submit_response(connection->session, call->stream, headers, 4, NULL) == 0;
 }
 

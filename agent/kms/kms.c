@@ -101,7 +101,8 @@ static enum km_err encrypt_seed(const struct kms *kms, ProtobufCBinaryData seed,
                                   .version = choose_version(shown->key_show)};
     enum km_err err = agent_encrypt(&cipher, seed, ret, error);
     if (err)
-        return km_fail(error, err, "cannot encrypt with key '%s': %s", kms->key, error->reason);
+        return km_fail_amended(error, err, "cannot encrypt with key '%s': %s", kms->key,
+                               error->cause);
 
     encode_key_id(key->series, cipher.version, reply->history, ret_key_id);
     return KM_OK;
@@ -118,15 +119,18 @@ static enum km_err decrypt_seed(const struct kms *kms, const char *key_id,
 
     if (!decode_key_id(key_id, series, &cipher.version))
         return km_fail(error, KM_ERR_ARG,
-                       "the key id is not from keymoot; give each KMS provider its own name");
+                       "the key id is not from keymoot" KM_REMEDY
+                       "give each KMS provider its own name");
 
     enum km_err err = agent_decrypt(&cipher, ciphertext, ret, error);
     if (err == KM_ERR_NOT_FOUND)
-        km_error_set(error, "it was destroyed or lost in a restore, or the policy hides it; see "
-                            "`keymoot key list`");
+        km_error_set(error,
+                     "it was destroyed or lost in a restore, or the policy hides it" KM_REMEDY
+                     "see `keymoot key list`");
     if (err)
-        return km_fail(error, err, "cannot decrypt with version %" PRIu32 " of key %.32s: %s",
-                       cipher.version, key_id, error->reason);
+        return km_fail_amended(error, err,
+                               "cannot decrypt with version %" PRIu32 " of key %.32s: %s",
+                               cipher.version, key_id, error->cause);
     return KM_OK;
 }
 

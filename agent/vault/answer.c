@@ -98,9 +98,10 @@ static json_t *envelope_of(const struct agent_route *route, json_t *data)
 static enum km_err report_change(enum km_err err, struct km_error *error)
 {
     if (status_of(err) != MHD_HTTP_SERVICE_UNAVAILABLE)
-        return km_fail(error, err, "the request has taken effect in part: %s", error->reason);
+        return km_fail_amended(error, err, "the request has taken effect in part: %s",
+                               error->cause);
 
-    return km_fail(error, KM_ERR_UNDECIDED, "the outcome is unknown: %s", error->reason);
+    return km_fail_amended(error, KM_ERR_UNDECIDED, "the outcome is unknown: %s", error->cause);
 }
 
 struct agent_response agent_answer(struct agent_server *server, const struct agent_input *input)
@@ -132,7 +133,7 @@ struct agent_response agent_answer(struct agent_server *server, const struct age
         return (struct agent_response){MHD_HTTP_OK, body};
 
     /* A failed handler may still have a body, such as the results of a batch. */
-    struct agent_response response = refuse(input, error_status, err, error.reason);
+    struct agent_response response = refuse(input, error_status, err, KM_ERROR_TEXT(&error));
     if (body) {
         json_decref(response.body);
         response.body = body;

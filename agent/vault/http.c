@@ -60,19 +60,20 @@ static enum km_err check_headers(struct agent_server *server, struct MHD_Connect
 
     /* The client would pass the response on, in the belief that it contains no secret. */
     if (header(connection, "X-Vault-Wrap-TTL"))
-        return km_fail(error, KM_ERR_ARG, "the agent cannot wrap responses; omit X-Vault-Wrap-TTL");
+        return km_fail(error, KM_ERR_ARG,
+                       "the agent cannot wrap responses" KM_REMEDY "omit X-Vault-Wrap-TTL");
 
     /* Programs in different namespaces would read and overwrite each other's secrets. */
     const char *name_space = header(connection, "X-Vault-Namespace");
     if (name_space && !is_root_namespace(name_space))
         return km_fail(error, KM_ERR_ARG,
-                       "the agent has no namespaces; unset VAULT_NAMESPACE, and give each "
-                       "namespace its own token");
+                       "the agent has no namespaces" KM_REMEDY
+                       "unset VAULT_NAMESPACE, and give each namespace its own token");
 
     /* A client that asks for pages until one is empty would never stop. */
     if (argument(connection, "after") || argument(connection, "limit"))
         return km_fail(error, KM_ERR_ARG,
-                       "the agent returns whole lists; omit `after` and `limit`");
+                       "the agent returns whole lists" KM_REMEDY "omit `after` and `limit`");
 
     return KM_OK;
 }
@@ -125,7 +126,7 @@ static enum MHD_Result begin_request(struct agent_server *server, struct MHD_Con
     if (err == KM_ERR_IDENTITY && is_health_check(connection, input))
         return respond(connection, agent_public_health(server));
     if (err)
-        return respond(connection, agent_refuse(input, err, error.reason));
+        return respond(connection, agent_refuse(input, err, KM_ERROR_TEXT(&error)));
 
     *ret_upload = calloc(1, sizeof(struct upload));
     return *ret_upload ? MHD_YES : MHD_NO;
@@ -172,7 +173,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     /* A thief could otherwise delay the body until after the token is replaced. */
     enum km_err err = check_headers(server, connection, &error);
     if (err)
-        return respond(connection, agent_refuse(&input, err, error.reason));
+        return respond(connection, agent_refuse(&input, err, KM_ERROR_TEXT(&error)));
 
     input.token = find_token(connection);
     input.version = argument(connection, "version");
@@ -212,7 +213,7 @@ enum km_err agent_http_listen(struct agent_server *server, const char *address,
     if (path[0] != '/')
         return km_fail(error, KM_ERR_NET, "%s: the path is not absolute", address);
     if (unix_socket_listen(path, SOCKET_MODE, &server->http.fd, error) != KM_OK)
-        return km_fail(error, KM_ERR_NET, "%s: %s", address, error->reason);
+        return km_fail_amended(error, KM_ERR_NET, "%s: %s", address, error->cause);
     return KM_OK;
 }
 

@@ -47,7 +47,7 @@ enum km_err kv_read(struct login *login, const char *name, uint32_t version, jso
     km_secret_free(&value.bytes);
     if (!fields)
         return km_fail(error, KM_ERR_ARG,
-                       "the secret is binary; store it in hexadecimal or base64");
+                       "the secret is binary" KM_REMEDY "store it in hexadecimal or base64");
 
     *ret = json_pack("{s:o, s:o}", "data", fields, "metadata", kv_describe(object));
     return *ret ? KM_OK : km_fail(error, KM_ERR_NOMEM, "out of memory");
@@ -101,7 +101,7 @@ static enum km_err store(struct login *login, const char *name, json_t *fields,
     free(text);
 
     if (err == KM_ERR_EXISTS)
-        return km_fail(error, err, VERSION_MISMATCH ": %s", error->reason);
+        return km_fail_amended(error, err, VERSION_MISMATCH ": %s", error->cause);
     if (!err)
         *ret = kv_describe(stored);
     return err;
@@ -116,7 +116,8 @@ static enum km_err parse_write(const struct agent_request *request, json_t **ret
 
     *ret_fields = json_object_get(request->parameters, "data");
     if (!*ret_fields)
-        return km_fail(error, KM_ERR_ARG, "`data` is missing; put the secret's fields there");
+        return km_fail(error, KM_ERR_ARG,
+                       "`data` is missing" KM_REMEDY "put the secret's fields there");
 
     /* Vault takes a null `cas` as 0, so note its presence before the conversion removes it. */
     ret->checks_version = json_object_get(options, "cas") != NULL;
@@ -264,7 +265,7 @@ static enum km_err run_exclusively(agent_handler_fn *attempt, struct agent *agen
     while (pthread_mutex_timedlock(&turn, &(struct timespec){.tv_sec = time(NULL) + 1}) != 0)
         if (time(NULL) - start > MAX(TURN_WAIT_S, login_longest_call_ms(agent->login) / 1000))
             return km_fail(error, KM_ERR_TIMEOUT,
-                           "other changes of secrets took too long; try again");
+                           "other changes of secrets took too long" KM_REMEDY "try again");
 
     for (int i = 0; i < ATTEMPTS_MAX && err == KM_ERR_EXISTS; i++)
         err = attempt(agent, request, ret, error);

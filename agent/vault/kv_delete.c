@@ -16,7 +16,7 @@ static enum km_err refuse_mariadb_key(const char *name, struct km_error *error)
     if (agent_is_mariadb_name(name))
         return km_fail(error, KM_ERR_DENIED,
                        "a secret whose name is a number is a key for MariaDB, which the agent "
-                       "never deletes or destroys; see docs/reference/databases.md");
+                       "never deletes or destroys" KM_REMEDY "see docs/reference/databases.md");
     return KM_OK;
 }
 
@@ -49,7 +49,8 @@ static enum km_err change_versions(struct login *login, const struct agent_reque
     const json_t *numbers = json_object_get(request->parameters, "versions");
 
     if (json_array_size(numbers) == 0)
-        return km_fail(error, KM_ERR_ARG, "`versions` is missing or empty; name at least one");
+        return km_fail(error, KM_ERR_ARG,
+                       "`versions` is missing or empty" KM_REMEDY "name at least one");
 
     enum km_err err = secret_show(login, request->name, &reply, error);
     if (err)

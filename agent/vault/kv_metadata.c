@@ -148,7 +148,8 @@ static enum km_err check_settings(const struct agent_request *request, struct km
     uint32_t max_versions = agent_number(request->parameters, "max_versions");
 
     if (max_versions != 0 && max_versions != MAX_VERSIONS)
-        return km_fail(error, KM_ERR_ARG, "the cluster drops no versions; omit `max_versions`");
+        return km_fail(error, KM_ERR_ARG,
+                       "the cluster drops no versions" KM_REMEDY "omit `max_versions`");
     return KM_OK;
 }
 

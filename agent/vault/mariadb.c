@@ -31,11 +31,12 @@ enum km_err agent_mariadb_check_key(const char *name, json_t *fields, struct km_
         len--;
 
     if ((len != 32 && len != 48 && len != 64) || strspn(text, "0123456789abcdefABCDEF") != len)
-        return km_fail(error, KM_ERR_ARG,
-                       "a secret whose name is a number is a key for MariaDB, and must be 32, 48 "
-                       "or 64 hexadecimal digits; use another name, or add a version with "
-                       "`keymoot secret put %s --generate hex`",
-                       name);
+        return km_fail(
+            error, KM_ERR_ARG,
+            "a secret whose name is a number is a key for MariaDB, and must be 32, 48 or 64 "
+            "hexadecimal digits" KM_REMEDY
+            "use another name, or add a version with `keymoot secret put %s --generate hex`",
+            name);
 
     if (json_string_setn(key, text, len) != 0)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
@@ -87,7 +88,7 @@ enum km_err agent_mariadb_read(struct agent *agent, const struct agent_request *
 
     if (++agent->server->n_waiting <= WAITING_MAX) {
         KM_LOG_LIMITED(KM_LOG_WARN, "MariaDB is waiting for version %u of key %s: %s", version,
-                       request->name, error->reason);
+                       request->name, KM_ERROR_TEXT(error));
 
         while (is_temporary(err) && wait_to_retry(request->input->fd)) {
             *error = (struct km_error){0};

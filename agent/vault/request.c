@@ -205,8 +205,8 @@ static enum km_err refuse_parameter(const char *name, struct km_error *error)
     /* A malformed body can have a secret in place of a name, so quote only what looks like one. */
     if (name[len] != '\0' || len > PARAMETER_NAME_MAX)
         name = "...";
-    return km_fail(error, KM_ERR_ARG, "the agent does not implement the parameter `%s`; omit it",
-                   name);
+    return km_fail(error, KM_ERR_ARG,
+                   "the agent does not implement the parameter `%s`" KM_REMEDY "omit it", name);
 }
 
 enum km_err agent_convert(json_t *object, const struct agent_parameter *table,
@@ -324,7 +324,8 @@ static enum km_err find_route(const struct agent_route *const *tables,
     if (is_known)
         return km_fail(error, KM_ERR_UNSUPPORTED, "this path does not support the method");
     return km_fail(error, KM_ERR_NOT_FOUND,
-                   "no such path or mount; see `vault secrets list` and docs/reference/vault.md");
+                   "no such path or mount" KM_REMEDY
+                   "see `vault secrets list` and docs/reference/vault.md");
 }
 
 /* Returns NULL if the input is malformed. Jansson's own message would quote the body. */

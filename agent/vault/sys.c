@@ -36,7 +36,8 @@ static enum km_err refuse_mount(struct agent *agent, const struct agent_request 
     (void)ret;
 
     return km_fail(error, KM_ERR_DENIED,
-                   "no such mount; see `vault secrets list`, or start the agent with --mount");
+                   "no such mount" KM_REMEDY
+                   "see `vault secrets list`, or start the agent with --mount");
 }
 
 static enum km_err list_mounts(struct agent *agent, const struct agent_request *request,
@@ -152,9 +153,10 @@ static enum km_err create_token(struct agent *agent, const struct agent_request 
 
     /* Another caller would pass the token on, in the belief that it expires or can be revoked. */
     if (strcmp(km_json_text(request->parameters, "display_name"), "terraform") != 0)
-        return km_fail(error, KM_ERR_ARG,
-                       "the agent cannot create tokens; start another agent for another program, "
-                       "or omit token_name in Terraform's provider");
+        return km_fail(
+            error, KM_ERR_ARG,
+            "the agent cannot create tokens" KM_REMEDY
+            "start another agent for another program, or omit token_name in Terraform's provider");
 
     *ret = json_pack("{s:n, s:[s], s:{s:s, s:s, s:[], s:i, s:b}}", "data", "warnings",
                      "this is the agent's own bearer token, which does not expire", "auth",

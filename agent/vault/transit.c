@@ -58,7 +58,8 @@ static enum km_err init_cipher(const struct transit_key *key, const json_t *item
 
     if (km_attr_ulong(key->object->attrs, key->object->n_attrs, CKA_KEY_TYPE, 0) != CKK_AES)
         return km_fail(error, KM_ERR_ARG,
-                       "key '%s' is not an AES key; use one of the type aes256-gcm96", key->label);
+                       "key '%s' is not an AES key" KM_REMEDY "use one of the type aes256-gcm96",
+                       key->label);
     return KM_OK;
 }
 
@@ -73,8 +74,8 @@ static enum km_err make_ciphertext(const struct transit_key *key, const json_t *
 
     if (plaintext.len + agent_bytes(item, "associated_data").len > max_kib * 1024)
         return km_fail(error, KM_ERR_ARG,
-                       "the plaintext and its associated data exceed %zu KiB; encrypt them "
-                       "yourself with a key from `datakey`",
+                       "the plaintext and its associated data exceed %zu KiB" KM_REMEDY
+                       "encrypt them yourself with a key from `datakey`",
                        max_kib);
 
     KM_TRY(init_cipher(key, item, &cipher, error));
@@ -110,8 +111,8 @@ static enum km_err open_ciphertext(const struct transit_key *key, const json_t *
         return agent_decrypt_vault_format(&cipher, data, ret, error);
 
     return km_fail(error, KM_ERR_ARG,
-                   "the ciphertext is not in keymoot's format; if Vault has "
-                   "made it, see docs/guides/migrate-from-vault.md");
+                   "the ciphertext is not in keymoot's format" KM_REMEDY
+                   "if Vault has made it, see docs/guides/migrate-from-vault.md");
 }
 
 static enum km_err encrypt_item(struct transit_key *key, const json_t *item, json_t **ret,
@@ -226,7 +227,7 @@ static enum km_err execute_batch(const struct use *use, struct transit_key *key,
             return err;
         if (err) {
             n_failed++;
-            result = json_pack("{s:s, s:o*}", "error", error->reason, "valid",
+            result = json_pack("{s:s, s:o*}", "error", KM_ERROR_TEXT(error), "valid",
                                use->reports_valid ? json_false() : NULL);
         }
 

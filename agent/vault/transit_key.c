@@ -101,7 +101,7 @@ static enum km_err check_state(const struct transit_key *key, const Kmw__KeyInfo
         return KM_OK;
 
     return km_fail(error, KM_ERR_DENIED,
-                   "version %u of key '%s' has the state %s; see `keymoot key show`",
+                   "version %u of key '%s' has the state %s" KM_REMEDY "see `keymoot key show`",
                    version->key_version, key->label, key_state_name(version->state));
 }
 
@@ -146,8 +146,9 @@ enum km_err transit_key_select(struct transit_key *key, uint32_t number, struct 
     }
 
     if (!version)
-        return km_fail(error, KM_ERR_ARG, "key '%s' has no version %u; see `keymoot key show`",
-                       key->label, number);
+        return km_fail(error, KM_ERR_ARG,
+                       "key '%s' has no version %u" KM_REMEDY "see `keymoot key show`", key->label,
+                       number);
 
     /* Signatures are verified in the agent, so no server would refuse a revoked version. */
     KM_TRY(check_state(key, version, error));
@@ -310,7 +311,8 @@ static enum km_err choose_algorithm(const json_t *parameters, struct key_algorit
         i++;
     if (i == KM_COUNT(types))
         return km_fail(error, KM_ERR_ARG,
-                       "`type` is not supported; docs/reference/vault.md lists the types");
+                       "`type` is not supported" KM_REMEDY
+                       "docs/reference/vault.md lists the types");
 
     *ret = *key_algorithm_find(types[i].algorithm, NULL);
     if (len == 0 && ret->key_type == CKK_GENERIC_SECRET)
@@ -357,7 +359,7 @@ enum km_err transit_key_create(struct agent *agent, const struct agent_request *
     /* Vault has more endpoints here, such as keys/NAME/trim. They must not create a key. */
     if (strchr(key.label, '/'))
         return km_fail(error, KM_ERR_NOT_FOUND,
-                       "no such path; see Transit in docs/reference/vault.md");
+                       "no such path" KM_REMEDY "see Transit in docs/reference/vault.md");
 
     KM_TRY(choose_algorithm(request->parameters, &algorithm, error));
 
@@ -369,8 +371,9 @@ enum km_err transit_key_create(struct agent *agent, const struct agent_request *
 
     const struct key_type type = type_of(key.shown->key_show->key);
     if (strcmp(type.algorithm, algorithm.name) != 0)
-        return km_fail(error, KM_ERR_EXISTS, "key '%s' exists with the type %s; use another name",
-                       key.label, type.name);
+        return km_fail(error, KM_ERR_EXISTS,
+                       "key '%s' exists with the type %s" KM_REMEDY "use another name", key.label,
+                       type.name);
 
     return describe(&key, ret, error);
 }
@@ -446,13 +449,14 @@ enum km_err transit_key_configure(struct agent *agent, const struct agent_reques
     uint32_t oldest = agent_number(description, "min_decryption_version");
     if (wanted != 0 && wanted != oldest)
         return km_fail(error, KM_ERR_ARG,
-                       "the oldest usable version of key '%s' is %u; set `min_decryption_version` "
-                       "to that, or first disable versions with `keymoot key revoke --version`",
+                       "the oldest usable version of key '%s' is %u" KM_REMEDY
+                       "set `min_decryption_version` to that, or first disable versions with "
+                       "`keymoot key revoke --version`",
                        key.label, oldest);
     if (agent_flag(request->parameters, "exportable") && !agent_flag(description, "exportable"))
         return km_fail(error, KM_ERR_ARG,
-                       "key '%s' cannot become `exportable`; omit that, or use a key from `keymoot "
-                       "key create --extractable`",
+                       "key '%s' cannot become `exportable`" KM_REMEDY
+                       "omit that, or use a key from `keymoot key create --extractable`",
                        key.label);
 
     /* Terraform sends the setting for every new key, which must not need the action `modify`. */
@@ -516,8 +520,9 @@ enum km_err transit_key_delete(struct agent *agent, const struct agent_request *
     KM_TRY(load_to_change(&key, error));
     if (!is_deletion_allowed(&key))
         return km_fail(error, KM_ERR_ARG,
-                       "deletion is not allowed for key '%s'; if no data needs it any more, set "
-                       "`deletion_allowed` in its `config`, or use `keymoot key destroy`",
+                       "deletion is not allowed for key '%s'" KM_REMEDY
+                       "if no data needs it any more, set `deletion_allowed` in its `config`, or "
+                       "use `keymoot key destroy`",
                        key.label);
 
     Kmw__Key reference = key_reference(key.object->id, 0 /* all versions */);

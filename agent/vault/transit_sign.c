@@ -99,8 +99,8 @@ static enum km_err choose_mechanism(struct transit_key *key, const json_t *item,
     if (!mech || (mech->scheme == KM_MS_HMAC) != is_for_hmac ||
         (mech->scheme == KM_MS_PSS) != choice.is_pss)
         return km_fail(error, KM_ERR_ARG,
-                       "the type, usage or mechanisms of key '%s' do not permit this; see `keymoot "
-                       "key show`, or use a key of the type %s",
+                       "the type, usage or mechanisms of key '%s' do not permit this" KM_REMEDY
+                       "see `keymoot key show`, or use a key of the type %s",
                        key->label, is_for_hmac ? "hmac" : "ecdsa-p256");
 
     key->signer.mech = mech;
@@ -122,8 +122,8 @@ static enum km_err prepare(struct transit_key *key, const json_t *item, struct m
     if (!agent_flag(item, "prehashed"))
         message->input = signer_input(&key->signer, message->input, message->hash);
     else if (!md)
-        return km_fail(error, KM_ERR_ARG, "key '%s' needs the whole message; omit `prehashed`",
-                       key->label);
+        return km_fail(error, KM_ERR_ARG,
+                       "key '%s' needs the whole message" KM_REMEDY "omit `prehashed`", key->label);
     else if (message->input.len != (size_t)EVP_MD_get_size(md))
         return km_fail(error, KM_ERR_ARG, "with `prehashed`, `input` must be a %s hash",
                        key->signer.mech->md);

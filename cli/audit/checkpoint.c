@@ -79,8 +79,8 @@ static enum cli_exit write_checkpoints(struct audit_cluster *cluster, FILE *file
         struct audit_source *source = &cluster->sources[i];
 
         if (source->is_up && has_false_id(cluster, source))
-            audit_source_fail(source,
-                              "the other servers know it under another id; one may be compromised");
+            audit_source_fail(source, "the other servers know it under another id" KM_REMEDY
+                                      "one may be compromised");
         if (source->is_up && is_valid(source, &conf, trusted))
             fwrite(source->reply->audit_heads->checkpoint.data, 1,
                    source->reply->audit_heads->checkpoint.len, file);

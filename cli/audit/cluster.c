@@ -60,7 +60,7 @@ static void add_members(struct audit_cluster *cluster, const Kmw__AuditHeadsRepl
 static void warn_once(struct audit_source *source)
 {
     if (!source->has_warned)
-        km_log(KM_LOG_WARN, "server %s: %s", source->server.name, source->error.reason);
+        km_log(KM_LOG_WARN, "server %s: %s", source->server.name, KM_ERROR_TEXT(&source->error));
     source->has_warned = true;
 }
 
@@ -72,7 +72,7 @@ void audit_source_fail(struct audit_source *source, const char *constant)
 
 void audit_source_fail_from(struct audit_source *source, const struct km_error *cause)
 {
-    km_error_copy(&source->error, cause->reason, cause->cause_len);
+    km_error_copy(&source->error, cause);
     source->is_up = false;
     warn_once(source);
 }
@@ -96,7 +96,8 @@ static Kmw__Reply *call(struct audit_source *source, Kmw__Request *request)
     if (source->error.rv != 0 && !cli_is_refusal(source->code))
         source->code = CLI_REFUSED;
     else if (source->code == CLI_UNREACHABLE)
-        km_error_set(&source->error, "it is down or has no lease; see `keymoot cluster status`");
+        km_error_set(&source->error,
+                     "it is down or has no lease" KM_REMEDY "see `keymoot cluster status`");
     if (!reply)
         source->retry_ms = km_now_ms() + PAUSE_FACTOR * (km_now_ms() - start_ms);
 
@@ -147,7 +148,7 @@ static void ask_heads(struct audit_cluster *cluster, struct audit_source *source
         add_members(cluster, source->reply->audit_heads);
     } else if (source->reply) {
         source->code = CLI_FAILED;
-        km_error_set(&source->error, "its reply is malformed; check its version");
+        km_error_set(&source->error, "its reply is malformed" KM_REMEDY "check its version");
     }
 }
 
@@ -294,8 +295,8 @@ static enum cli_exit report_no_answer(const struct audit_cluster *cluster)
         if (cluster->sources[i].code != CLI_UNREACHABLE && cluster->sources[i].code != CLI_OK)
             return cli_fail(cluster->sources[i].code, &cluster->sources[i].error);
 
-    return KM_LOG_FAILURE(CLI_UNREACHABLE, "no server that has a lease answers; see `keymoot "
-                                           "cluster status`");
+    return KM_LOG_FAILURE(CLI_UNREACHABLE, "no server that has a lease answers" KM_REMEDY
+                                           "see `keymoot cluster status`");
 }
 
 enum cli_exit audit_cluster_refresh(struct audit_cluster *cluster)

@@ -116,8 +116,8 @@ enum km_err audit_cursor_read(struct audit_cursor *cursor, const char *path, str
     cursor->bytes = (uint64_t)bytes;
 
     if (!is_valid)
-        return km_fail(error, KM_ERR_CORRUPT, "%s is not a cursor file; choose another --cursor",
-                       path);
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "%s is not a cursor file" KM_REMEDY "choose another --cursor", path);
     return KM_OK;
 }
 

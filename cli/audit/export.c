@@ -36,8 +36,8 @@ static bool skip_exported(void *arg, const char *line, size_t len, const char *p
     (void)number;
     if (km_audit_line_parse(line, len, &link, NULL) != KM_OK)
         return KM_LOG_FAILURE(false,
-                              "%s has a damaged record; run `keymoot audit verify --export` "
-                              "on it, and choose another --out",
+                              "%s has a damaged record" KM_REMEDY
+                              "run `keymoot audit verify --export` on it, and choose another --out",
                               path);
 
     *audit_cursor_position(arg, link.server) = link;
@@ -107,8 +107,9 @@ static void write_record(struct job *job, const struct audit_record *record)
     if (link->previous.sequence == position->self.sequence &&
         !km_audit_chain_equal(&link->previous, &position->self)) {
         km_log(KM_LOG_ERROR,
-               "record %" PRIu64 " of server %" PRIu64 " does not follow the one exported before "
-               "it: the log was rewritten; run `keymoot audit verify`",
+               "record %" PRIu64 " of server %" PRIu64
+               " does not follow the one exported before it: the log was rewritten" KM_REMEDY
+               "run `keymoot audit verify`",
                link->self.sequence, link->server);
         job->is_broken = true;
     }

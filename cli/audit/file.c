@@ -73,9 +73,9 @@ FILE *audit_file_open(const char *path, const char *start)
     if (!file)
         km_error_set(&error, "cannot open %s: %s", path, strerror(errno));
     else if (flock(fd, LOCK_EX | LOCK_NB) != 0)
-        km_error_set(&error, "%s is in use by another command; try again later", path);
+        km_error_set(&error, "%s is in use by another command" KM_REMEDY "try again later", path);
     else if (!begins_with(fd, start))
-        km_error_set(&error, "%s contains something else; choose another --out", path);
+        km_error_set(&error, "%s contains something else" KM_REMEDY "choose another --out", path);
     else if (!remove_incomplete_line(fd))
         km_error_set(&error, "cannot repair the end of %s: %s", path, strerror(errno));
     else if (km_file_sync_parent(path, &error) == KM_OK)
@@ -125,12 +125,12 @@ static bool fail_as_foreign(const char *path, const char *start, uint64_t last_n
 
     if (last_number > 0)
         return KM_LOG_FAILURE(false,
-                              "%s has other data after line %" PRIu64 ", so it was changed or "
-                              "damaged; use another copy",
+                              "%s has other data after line %" PRIu64
+                              ", so it was changed or damaged" KM_REMEDY "use another copy",
                               path, last_number);
     return KM_LOG_FAILURE(false,
-                          "%s is not the output of %s; give that file, and "
-                          "decompress it first if necessary",
+                          "%s is not the output of %s" KM_REMEDY
+                          "give that file, and decompress it first if necessary",
                           path, command);
 }
 

@@ -432,10 +432,11 @@ static enum cli_exit fill_filter(struct search *search, Kmw__AuditFilter *filter
         return audit_fail_unknown(search->cluster, "key or secret", search->name, "key list");
 
     if (lacks_version)
-        return KM_LOG_FAILURE(CLI_NOT_FOUND,
-                              "no version %u of '%s' is known, and no stored record names one; see "
-                              "`keymoot key list --versions`",
-                              search->version, search->name);
+        return KM_LOG_FAILURE(
+            CLI_NOT_FOUND,
+            "no version %u of '%s' is known, and no stored record names one" KM_REMEDY
+            "see `keymoot key list --versions`",
+            search->version, search->name);
 
     json_auto_t *selected = select_all(search);
     for (void *at = json_object_iter(selected); at; at = json_object_iter_next(selected, at))

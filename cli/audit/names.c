@@ -17,13 +17,14 @@ enum cli_exit audit_fail_unknown(const struct audit_cluster *cluster, const char
     if (audit_lookups_have_stopped() || audit_cluster_lacks_member(cluster))
         km_error_set(&error,
                      "cannot tell whether the %s '%s' exists: no record that could be read names "
-                     "it; check the name, your rights and `keymoot cluster status`",
+                     "it" KM_REMEDY "check the name, your rights and `keymoot cluster status`",
                      what, name);
     else
-        km_error_set(&error,
-                     "no %s that you can see has the name '%s', and no stored record names it; see "
-                     "`keymoot %s`",
-                     what, name, list);
+        km_error_set(
+            &error,
+            "no %s that you can see has the name '%s', and no stored record names it" KM_REMEDY
+            "see `keymoot %s`",
+            what, name, list);
     return cli_fail(CLI_NOT_FOUND, &error);
 }
 
@@ -90,8 +91,8 @@ enum cli_exit audit_check_names(struct audit_cluster *cluster, const Kmw__AuditF
     of_workload.workload = filter->workload;
     if (filter->workload[0] != '\0' && !is_recorded(cluster, of_workload))
         return KM_LOG_FAILURE(CLI_NOT_FOUND,
-                              "no stored record names the workload '%s'; search for its identity "
-                              "to see the recorded names",
+                              "no stored record names the workload '%s'" KM_REMEDY
+                              "search for its identity to see the recorded names",
                               filter->workload);
     return CLI_OK;
 }

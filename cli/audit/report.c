@@ -145,7 +145,7 @@ static int run_command(const struct report *report, const struct section *sectio
                        FILE *err)
 {
     const char *arguments[1 + WORDS_MAX + 2 * OPTIONS_MAX + 1] = {"keymoot"}; /* ends with NULL */
-    struct km_error text = {.reason = "$"};
+    struct km_error text = {.cause = "$"};
     char timeout[16];
 
     memcpy(arguments + 1, section->words, sizeof(section->words));
@@ -163,8 +163,8 @@ static int run_command(const struct report *report, const struct section *sectio
     }
 
     for (const char **word = arguments; *word; word++)
-        km_error_set(&text, "%s %s", text.reason, *word);
-    quote(report->body, "%s", text.reason);
+        km_error_set(&text, "%s %s", text.cause, *word);
+    quote(report->body, "%s", text.cause);
 
     snprintf(timeout, sizeof(timeout), "%u", cli_options.timeout_s);
     add_option(arguments, "--timeout", cli_options.timeout_s ? timeout : NULL);
@@ -345,10 +345,11 @@ static enum cli_exit write_report(struct report *report, const char *path, const
         path = dated;
 
     if (tls->self.role != KM_ROLE_AUDITOR && tls->self.role != KM_ROLE_OFFICER)
-        return KM_LOG_FAILURE(CLI_DENIED, "%s cannot sign a report; use an auditor's --context",
+        return KM_LOG_FAILURE(CLI_DENIED,
+                              "%s cannot sign a report" KM_REMEDY "use an auditor's --context",
                               tls->self.who);
     if (km_file_exists(path))
-        return KM_LOG_FAILURE(CLI_FAILED, "%s exists; give --out another file", path);
+        return KM_LOG_FAILURE(CLI_FAILED, "%s exists" KM_REMEDY "give --out another file", path);
 
     /* Fail at once if no server answers, rather than wait in each section. */
     Kmw__TokenList probe = KMW__TOKEN_LIST__INIT;
@@ -398,7 +399,8 @@ enum cli_exit cli_audit_report(void)
     if (!audit_parse_period(since, until, &since_ms, &until_ms))
         return CLI_USAGE;
     if (since_ms > km_utc_ms())
-        return KM_LOG_FAILURE(CLI_USAGE, "--since %s is in the future; dates are in UTC", since);
+        return KM_LOG_FAILURE(CLI_USAGE, "--since %s is in the future" KM_REMEDY "dates are in UTC",
+                              since);
 
     km_format_time(km_utc_ms() - CLOCK_SKEW_MS, report.start);
     km_format_time(MAX(since_ms, 1), report.since);

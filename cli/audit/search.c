@@ -52,8 +52,8 @@ static enum cli_exit check_objects(struct question *question, json_t *versions)
 {
     if (question->key || question->filter.n_keys == 0)
         return CLI_OK;
-    return audit_select_key(&question->cluster, question->filter.keys[0], 0 /* version */,
-                            &question->filter, versions);
+    return audit_select_key(&question->cluster, question->filter.keys[0], NULL /* cka_id */,
+                            0 /* version */, &question->filter, versions);
 }
 
 static enum cli_exit answer(struct question *question)

@@ -30,11 +30,12 @@ static bool fail_operation(const char *typed)
 {
     for (const char *const *name = km_audit_requests; *name; name++)
         if (km_is_typo_of(typed, strlen(typed), *name))
-            return KM_LOG_FAILURE(false, "unknown operation '%s'; did you mean %s?", typed, *name);
+            return KM_LOG_FAILURE(false, "unknown operation '%s'" KM_REMEDY "did you mean %s?",
+                                  typed, *name);
 
     return KM_LOG_FAILURE(false,
-                          "unknown operation '%s'; give a name such as key.rotate, key or sign, "
-                          "as the records have it",
+                          "unknown operation '%s'" KM_REMEDY
+                          "give a name such as key.rotate, key or sign, as the records have it",
                           typed);
 }
 
@@ -44,7 +45,8 @@ bool audit_check_lists(const char *operations, const char *role_list)
 
     if (strlen(operations ? operations : "") > KM_AUDIT_FILTER_LIST_MAX ||
         strlen(role_list ? role_list : "") > KM_AUDIT_FILTER_LIST_MAX)
-        return KM_LOG_FAILURE(false, "the list of operations or roles is too long; name each once");
+        return KM_LOG_FAILURE(false, "the list of operations or roles is too long" KM_REMEDY
+                                     "name each once");
 
     for (const char *list = operations; km_audit_take_item(&list, item);)
         if (!km_audit_covers_any(item, km_audit_requests) && !km_audit_covers_any(item, events))
@@ -52,10 +54,10 @@ bool audit_check_lists(const char *operations, const char *role_list)
 
     for (const char *list = role_list; km_audit_take_item(&list, item);)
         if (!km_audit_covers_any(item, roles))
-            return KM_LOG_FAILURE(
-                false,
-                "unknown role '%s'; use client, officer, operator, auditor, server or system",
-                item);
+            return KM_LOG_FAILURE(false,
+                                  "unknown role '%s'" KM_REMEDY
+                                  "use client, officer, operator, auditor, server or system",
+                                  item);
 
     return true;
 }

@@ -27,7 +27,7 @@ bool audit_report_write(const char *path, const char *text, const struct km_tls 
     uint8_t *der = NULL;
 
     if (strlen(text) >= INT_MAX)
-        return KM_LOG_FAILURE(false, "the report is too large; give a later --since");
+        return KM_LOG_FAILURE(false, "the report is too large" KM_REMEDY "give a later --since");
 
     SSL_CTX_get0_chain_certs(tls->ctx, &chain);
     KM_CLEANUP(km_bio_freep) BIO *content = BIO_new_mem_buf(text, -1);
@@ -39,7 +39,8 @@ bool audit_report_write(const char *path, const char *text, const struct km_tls 
                  content, CMS_DETACHED | CMS_BINARY | CMS_NOSMIMECAP);
     int len = cms ? i2d_CMS_ContentInfo(cms, &der) : 0;
     if (len <= 0)
-        return KM_LOG_FAILURE(false, "cannot sign with %s; use an ECDSA or RSA key", tls->key_path);
+        return KM_LOG_FAILURE(false, "cannot sign with %s" KM_REMEDY "use an ECDSA or RSA key",
+                              tls->key_path);
 
     /* The report comes last, so that an interruption never leaves it without a signature. */
     snprintf(signature, sizeof(signature), SIGNATURE_PATH, path);
@@ -109,10 +110,10 @@ enum cli_exit audit_report_verify(const char *path, X509_STORE *trusted, const c
 
     km_result_set("passed=%d", false);
     if (is_foreign(path))
-        return KM_LOG_FAILURE(
-            CLI_FAILED,
-            "%s does not begin like a report; give the file that `keymoot audit report` wrote",
-            path);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s does not begin like a report" KM_REMEDY
+                              "give the file that `keymoot audit report` wrote",
+                              path);
     if (km_file_read(path, INT_MAX, &text, &len, &error) != KM_OK)
         return cli_fail(CLI_FAILED, &error);
 
@@ -125,7 +126,8 @@ enum cli_exit audit_report_verify(const char *path, X509_STORE *trusted, const c
 
     km_result_set("passed=%d", !fault);
     if (fault)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot verify %s: %s; ask its author for both files",
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "cannot verify %s: %s" KM_REMEDY "ask its author for both files",
                               path, fault);
 
     km_hex_encode(signer.tls_key, KM_TLS_KEY_LEN, key, sizeof(key));

@@ -218,7 +218,7 @@ bool audit_parse_period(const char *since, const char *until, uint64_t *ret_sinc
         !cli_parse_time("until", until, ret_until_ms))
         return false;
     if (until && *ret_until_ms <= *ret_since_ms)
-        return KM_LOG_FAILURE(false, "the end of the period must be later than its start; for one "
-                                     "day, search since yesterday until today");
+        return KM_LOG_FAILURE(false, "the end of the period must be later than its start" KM_REMEDY
+                                     "for one day, search since yesterday until today");
     return true;
 }

@@ -103,12 +103,12 @@ static void print_result(const struct verification *run, bool is_complete)
     if (run->n_uncovered > 0)
         km_error_set(&notes,
                      "%s %" PRIu64 " record%s NOT COVERED by a checkpoint and may be forged.",
-                     notes.reason, run->n_uncovered, run->n_uncovered == 1 ? " is" : "s are");
+                     notes.cause, run->n_uncovered, run->n_uncovered == 1 ? " is" : "s are");
     if (newest)
-        km_error_set(&notes, "%s The newest checkpoint is from %s.", notes.reason, newest);
+        km_error_set(&notes, "%s The newest checkpoint is from %s.", notes.cause, newest);
 
     km_print(stdout, "\nVerification %s%s.%s\n", run->has_failed ? "FAILED" : "passed",
-             is_complete ? "" : ", but some servers could not be checked", notes.reason);
+             is_complete ? "" : ", but some servers could not be checked", notes.cause);
     if (run->has_failed && run->checkpoints && !run->export)
         km_print(stdout,
                  "If you know of a restore, verify only the later checkpoints against the servers. "
@@ -142,7 +142,7 @@ static bool add_checkpoint(void *arg, const char *line, size_t len, const char *
 
     enum km_err err = km_checkpoint_read(line, len, run->trusted, &run->anchors, &signer, &error);
     if (err && err != KM_ERR_CORRUPT)
-        return KM_LOG_FAILURE(false, "%s: %s", path, error.reason);
+        return KM_LOG_FAILURE(false, "%s: %s", path, KM_ERROR_TEXT(&error));
 
     if (!err && run->cluster[0] == '\0')
         strcpy(run->cluster, signer.cluster);
@@ -151,8 +151,9 @@ static bool add_checkpoint(void *arg, const char *line, size_t len, const char *
                       signer.cluster, run->cluster);
 
     if (err && run->n_bad_checkpoints++ < BAD_CHECKPOINTS_MAX) {
-        km_error_set(&error, "%s, line %" PRIu64 ": %s", path, number, error.reason);
-        add_finding(run, &(struct km_audit_finding){KM_FINDING_CHANGED, .text = error.reason});
+        km_error_amend(&error, "%s, line %" PRIu64 ": %s", path, number, error.cause);
+        add_finding(run,
+                    &(struct km_audit_finding){KM_FINDING_CHANGED, .text = KM_ERROR_TEXT(&error)});
     }
 
     uint64_t time_ms = err ? 0 : run->anchors.list[n_before].time_ms;
@@ -187,7 +188,8 @@ static enum cli_exit load_checkpoints(struct verification *run)
                          &(struct audit_lines){KM_CHECKPOINT_START, add_checkpoint, run}))
         return CLI_FAILED;
     if (run->anchors.n == 0 && !run->has_failed)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s has no checkpoint%s; run `keymoot audit checkpoint`",
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s has no checkpoint%s" KM_REMEDY "run `keymoot audit checkpoint`",
                               run->checkpoints, run->until_ms ? " before --until" : "");
 
     return CLI_OK;
@@ -392,7 +394,8 @@ enum cli_exit cli_audit_verify(void)
               "The exit status is 1 if verification fails, and 3 if a server could not be checked.",
               "--export audit.jsonl --checkpoints checkpoints.jsonl --ca ca.crt");
     if (run.report && (run.export || run.checkpoints || until))
-        return KM_LOG_FAILURE(CLI_USAGE, "--report takes only --ca; verify the log separately");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--report takes only --ca" KM_REMEDY "verify the log separately");
     if (!run.report && !run.checkpoints && (run.export || run.ca || until))
         return KM_LOG_FAILURE(CLI_USAGE, "--export, --ca and --until need --checkpoints");
     if (since && !run.export)

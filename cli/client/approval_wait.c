@@ -78,7 +78,7 @@ static void cast_own_vote(struct waiter *waiter)
     if (err == KM_OK)
         fputs("Your own vote is counted.\n", stderr);
     else
-        km_log(KM_LOG_WARN, "cannot cast your own vote: %s", error.reason);
+        km_log(KM_LOG_WARN, "cannot cast your own vote: %s", KM_ERROR_TEXT(&error));
 }
 
 static void report_progress(struct waiter *waiter, unsigned n_missing)
@@ -100,16 +100,18 @@ static void report_progress(struct waiter *waiter, unsigned n_missing)
 static enum km_err describe_end(const Kmw__ApprovalInfo *approval, struct km_error *error)
 {
     if (strcmp(approval->state, "used") == 0)
-        km_error_set(error, "was used by another command; check whether that made the change");
+        km_error_set(error,
+                     "was used by another command" KM_REMEDY "check whether that made the change");
     else if (strcmp(approval->state, "rejected") == 0)
-        km_error_set(error, "was rejected by %s; repeat the command to ask again",
+        km_error_set(error, "was rejected by %s" KM_REMEDY "repeat the command to ask again",
                      approval->rejected_by);
     else if (strcmp(approval->state, "expired") == 0)
-        km_error_set(error, "has expired; repeat the command to ask again");
+        km_error_set(error, "has expired" KM_REMEDY "repeat the command to ask again");
     else
-        km_error_set(error, "is void because the policy has changed; repeat the command");
+        km_error_set(error,
+                     "is void because the policy has changed" KM_REMEDY "repeat the command");
 
-    km_error_set(error, "approval " ID_FORMAT " %s", approval->id, error->reason);
+    km_error_amend(error, "approval " ID_FORMAT " %s", approval->id, error->cause);
     return strcmp(approval->state, "rejected") == 0 ? KM_ERR_DENIED : KM_ERR_REFUSED;
 }
 
@@ -159,7 +161,7 @@ static enum km_err wait_for_votes(struct km_client *client, uint64_t id, struct 
 
     /* `error` keeps the code of the request's own refusal, which callers may interpret. */
     if (err != KM_OK) {
-        km_error_copy(error, cause.reason, cause.cause_len);
+        km_error_copy(error, &cause);
         error->request = cause.request;
         error->request.approval_id = id;
     }
@@ -177,7 +179,8 @@ static enum km_err give_up(struct km_client *client, uint64_t id, uint64_t previ
     if (wait_for_votes(client, previous, error) == KM_OK) {
         send_vote(client, KMW__REQUEST__OP_APPROVAL_REJECT, previous, NULL);
         km_error_set(error,
-                     "approval " ID_FORMAT " no longer applies, because its objects have changed; "
+                     "approval " ID_FORMAT
+                     " no longer applies, because its objects have changed" KM_REMEDY
                      "repeat the command to ask again",
                      previous);
     }

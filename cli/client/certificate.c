@@ -430,7 +430,8 @@ enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_P
     }
 
     if (!own)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s is for another key; use the certificate of this key",
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s is for another key" KM_REMEDY "use the certificate of this key",
                               source);
 
     add_once(chain, own);
@@ -469,19 +470,21 @@ enum cli_exit certificate_check_replacement(const char *path, const STACK_OF(X50
 
     X509 *leaf = find_leaf(old);
     if (!leaf)
-        return KM_LOG_FAILURE(CLI_REFUSED, "%s has certificates of several chains; " OTHER_OUTPUT,
-                              path);
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "%s has certificates of several chains" KM_REMEDY OTHER_OUTPUT, path);
     if (has_same_key(leaf, certificate))
         return CLI_OK;
 
     /* `openssl req -x509` marks any certificate as a CA's, so allow one with the same subject. */
     if (X509_check_ca(leaf) != 0 && X509_subject_name_cmp(leaf, certificate) != 0)
-        return KM_LOG_FAILURE(CLI_REFUSED, "%s has only certificates of CAs; " OTHER_OUTPUT, path);
+        return KM_LOG_FAILURE(CLI_REFUSED, "%s has only certificates of CAs" KM_REMEDY OTHER_OUTPUT,
+                              path);
 
     /* A server that reads the file would no longer match its key. */
     if (remedy)
         return KM_LOG_FAILURE(
-            CLI_REFUSED, "this version is not current, and %s has another key's certificate; %s",
+            CLI_REFUSED,
+            "this version is not current, and %s has another key's certificate" KM_REMEDY "%s",
             path, remedy);
     return CLI_OK;
 }
@@ -569,8 +572,8 @@ enum cli_exit certificate_chain_fetch(struct login *login, const Kmw__KeyInfo *v
     KM_TRY(find_stored(login, version, ONE_VERSION, &stored));
     if (stored.has_several && purpose == CERTIFICATE_TO_RENEW)
         return KM_LOG_FAILURE(CLI_REFUSED,
-                              "version %u has several certificates to take the names from; give "
-                              "--subject or --san",
+                              "version %u has several certificates to take the names from" KM_REMEDY
+                              "give --subject or --san",
                               version->key_version);
     if (stored.has_several)
         km_log(KM_LOG_WARN,
@@ -726,9 +729,9 @@ static enum cli_exit destroy_object(struct login *login, const Kmw__KeyInfo *obj
         return CLI_OK;
 
     (void)KM_LOG_REASON(code, &error);
-    return KM_LOG_FAILURE(code, "the new chain is stored, but an old certificate remains; repeat "
-                                "the command as a client that may destroy it, or leave it behind "
-                                "with `keymoot key csr --new-version`");
+    return KM_LOG_FAILURE(code, "the new chain is stored, but an old certificate remains" KM_REMEDY
+                                "repeat the command as a client that may destroy it, or leave it "
+                                "behind with `keymoot key csr --new-version`");
 }
 
 /* Concurrent imports each create what they found missing. The server lists objects by their ids, so

@@ -425,7 +425,8 @@ enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
         if (is_final || progress == CLUSTER_IMPOSSIBLE || km_boot_ms() >= end_ms) {
             if (progress == CLUSTER_PENDING)
                 km_log(KM_LOG_ERROR,
-                       "the change is not finished after %u s; see `keymoot cluster status`",
+                       "the change is not finished after %u s" KM_REMEDY
+                       "see `keymoot cluster status`",
                        timeout_s);
             else
                 cli_fail(result, &error);
@@ -528,8 +529,8 @@ const Kmw__Server *cluster_require_server(const struct cluster_selector *selecto
     bool has_id = selector->id != 0;
 
     if (has_name == has_id)
-        cli_exit(KM_LOG_FAILURE(
-            CLI_USAGE, "give either a server's name or --id; see `keymoot cluster status`"));
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "give either a server's name or --id" KM_REMEDY
+                                           "see `keymoot cluster status`"));
 
     const Kmw__ClusterStatusReply *status = cluster_require_status();
     if (ret_status)
@@ -543,10 +544,12 @@ const Kmw__Server *cluster_require_server(const struct cluster_selector *selecto
 
     if (selector->name)
         cli_exit(KM_LOG_FAILURE(CLI_NOT_FOUND,
-                                "the cluster has no server named %s; see `keymoot cluster status`",
+                                "the cluster has no server named %s" KM_REMEDY
+                                "see `keymoot cluster status`",
                                 selector->name));
-    cli_exit(KM_LOG_FAILURE(
-        CLI_NOT_FOUND, "the cluster has no server %u; see `keymoot cluster status`", selector->id));
+    cli_exit(KM_LOG_FAILURE(CLI_NOT_FOUND,
+                            "the cluster has no server %u" KM_REMEDY "see `keymoot cluster status`",
+                            selector->id));
 }
 
 unsigned cluster_common_level(const Kmw__ClusterStatusReply *status)

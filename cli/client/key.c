@@ -121,8 +121,8 @@ const Kmw__KeyInfo *key_require_version(const Kmw__KeyShowReply *show, unsigned 
     const Kmw__KeyInfo *version = key_find_version(show, number);
 
     if (!version)
-        cli_exit(KM_LOG_FAILURE(CLI_NOT_FOUND, "the key has no version %u; see `keymoot key show`",
-                                number));
+        cli_exit(KM_LOG_FAILURE(
+            CLI_NOT_FOUND, "the key has no version %u" KM_REMEDY "see `keymoot key show`", number));
     return version;
 }
 
@@ -135,11 +135,11 @@ const Kmw__KeyInfo *key_require_selected(struct login *login, const struct key_s
 
     const Kmw__KeyInfo *named = key_require_one(login, &for_use);
     if (named->class_ == CKO_PUBLIC_KEY && !for_use.object && !for_use.fingerprint)
-        cli_exit(KM_LOG_FAILURE(
-            CLI_REFUSED, "only a public key has this name, which any client can give it, or "
-                         "the private key lacks CKA_PRIVATE; create a pair with CKA_PRIVATE, "
-                         "or if you trust the public key, select it with --object, as "
-                         "`keymoot key list --json` shows it"));
+        cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
+                                "only a public key has this name, which any client can give it, or "
+                                "the private key lacks CKA_PRIVATE" KM_REMEDY
+                                "create a pair with CKA_PRIVATE, or if you trust the public key, "
+                                "select it with --object, as `keymoot key list --json` shows it"));
 
     if (*number == 0 && key_selects_version(&for_use))
         *number = named->key_version;
@@ -363,8 +363,9 @@ static enum km_err replace_pem(const char *path, const ProtobufCBinaryData *pem,
 
     enum km_err err = km_file_edit_begin(&edit, path, CLI_PEM_FILE_MAX, &old, &len, error);
     if (!err && len > 0 && !has_only_blocks_of((const char *)old, len, type))
-        err = km_fail(error, KM_ERR_EXISTS, "%s exists and is not just a %s; choose another --out",
-                      path, type);
+        err =
+            km_fail(error, KM_ERR_EXISTS,
+                    "%s exists and is not just a %s" KM_REMEDY "choose another --out", path, type);
     if (!err && pem)
         err = km_file_edit_commit(&edit, pem->data, pem->len, error);
     else if (!err)
@@ -411,17 +412,18 @@ enum cli_exit key_write_pem(const char *path, ProtobufCBinaryData pem, const cha
 
 enum cli_exit key_refuse_one_version(uint32_t number)
 {
-    return KM_LOG_FAILURE(CLI_REFUSED,
-                          "this names version %u of a key that has others, so nothing was changed; "
-                          "add --version %u for only that one, or --all-versions",
-                          number, number);
+    return KM_LOG_FAILURE(
+        CLI_REFUSED,
+        "this names version %u of a key that has others, so nothing was changed" KM_REMEDY
+        "add --version %u for only that one, or --all-versions",
+        number, number);
 }
 
 enum cli_exit key_refuse_other_version(uint32_t named, uint32_t wanted)
 {
     return KM_LOG_FAILURE(CLI_REFUSED,
                           "the id or fingerprint names version %u, but --version is %u, so nothing "
-                          "was changed; correct one of them, or give the key's label",
+                          "was changed" KM_REMEDY "correct one of them, or give the key's label",
                           named, wanted);
 }
 
@@ -429,8 +431,8 @@ void key_require_one_label(const char *name, ProtobufCBinaryData a, ProtobufCBin
 {
     if (name && key_name_is_label(name, a) && key_name_is_label(name, b) && !km_bytes_equal(a, b))
         cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
-                                "this names more than one key, so nothing was changed; give the "
-                                "whole label, such as %s",
+                                "this names more than one key, so nothing was changed" KM_REMEDY
+                                "give the whole label, such as %s",
                                 KM_SHELL_WORD(KM_LABEL_TEXT(a))));
 }
 

@@ -43,10 +43,11 @@ enum cli_exit own_server_open(const char *config, struct own_server *ret)
     struct km_error error = {0};
 
     if (km_conf_read_subset(config, settings, &self, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF,
-                              "%s; run this command as root on a server, or name its server.conf "
-                              "with --server-config",
-                              error.reason);
+        return KM_LOG_FAILURE(
+            CLI_CONF,
+            "%s" KM_REMEDY
+            "run this command as root on a server, or name its server.conf with --server-config",
+            KM_ERROR_TEXT(&error));
 
     snprintf(server->name, sizeof(server->name), "%s", self.name);
     snprintf(server->address, sizeof(server->address), "%s", self.address);
@@ -56,7 +57,7 @@ enum cli_exit own_server_open(const char *config, struct own_server *ret)
 
     enum km_err err = km_client_new(&self.client, NULL /* previous */, &ret->client, &error);
     if (err)
-        km_log(KM_LOG_ERROR, "%s: %s", config, error.reason);
+        km_log(KM_LOG_ERROR, "%s: %s", config, KM_ERROR_TEXT(&error));
 
     km_conf_fini(settings, &self);
     return err ? CLI_CONF : CLI_OK;

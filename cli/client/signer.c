@@ -17,8 +17,8 @@ struct login *signer_connect(void)
     struct login *login = login_connect();
 
     if (!login_is_client(login))
-        cli_exit(KM_LOG_FAILURE(CLI_DENIED, "only a client can use or read a key; use --context "
-                                            "or --config with a client certificate"));
+        cli_exit(KM_LOG_FAILURE(CLI_DENIED, "only a client can use or read a key" KM_REMEDY
+                                            "use --context or --config with a client certificate"));
     return login;
 }
 
@@ -37,13 +37,14 @@ enum cli_exit signer_choose(struct signer *signer, struct signer_choice choice)
 
     if (signer_find_mechanism(signer, (struct signer_choice){0}))
         return KM_LOG_FAILURE(CLI_USAGE,
-                              "this %s key does not allow that hash or padding; omit --hash and "
-                              "--pss, or spell the hash like sha256",
+                              "this %s key does not allow that hash or padding" KM_REMEDY
+                              "omit --hash and --pss, or spell the hash like sha256",
                               key->algorithm);
-    return KM_LOG_FAILURE(CLI_REFUSED,
-                          "this is a %s %s key whose usage or mechanisms do not permit this use; "
-                          "see `keymoot key show`, or create a key with --usage sign",
-                          object_class_name(key->class_), key->algorithm);
+    return KM_LOG_FAILURE(
+        CLI_REFUSED,
+        "this is a %s %s key whose usage or mechanisms do not permit this use" KM_REMEDY
+        "see `keymoot key show`, or create a key with --usage sign",
+        object_class_name(key->class_), key->algorithm);
 }
 
 enum cli_exit signer_sign(const struct signer *signer, ProtobufCBinaryData input,
@@ -73,9 +74,9 @@ static enum cli_exit identify(const struct signer *signer, X509_ALGOR *ret)
         algorithm = d2i_X509_ALGOR(NULL, &cursor, (long)params[0].return_size);
 
     if (!algorithm)
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "OpenSSL has no X.509 identifier for %s; choose another --hash",
-                              signer->mech->name);
+        return KM_LOG_FAILURE(
+            CLI_FAILED, "OpenSSL has no X.509 identifier for %s" KM_REMEDY "choose another --hash",
+            signer->mech->name);
 
     km_check_allocation(X509_ALGOR_copy(ret, algorithm) == 1);
     X509_ALGOR_free(algorithm);

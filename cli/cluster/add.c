@@ -82,8 +82,8 @@ static bool is_address_valid(const char *address)
         return KM_LOG_FAILURE(false, "invalid address '%s': expected " KM_ADDRESS_SYNTAX, address);
     if (km_is_wildcard_address(address))
         return KM_LOG_FAILURE(false,
-                              "invalid address '%s': others cannot connect to a wildcard; use the "
-                              "address or peer_address in the server's server.conf",
+                              "invalid address '%s': others cannot connect to a wildcard" KM_REMEDY
+                              "use the address or peer_address in the server's server.conf",
                               address);
     return true;
 }
@@ -106,8 +106,9 @@ static bool read_first_key(const char *path, Kmw__Server *server, uint8_t key[KM
         return KM_LOG_REASON(false, &error);
     if (km_identity_of(sk_X509_value(chain, 0), &identity) != KM_OK ||
         identity.role != KM_ROLE_SERVER || strcmp(identity.name, server->name) != 0)
-        return KM_LOG_FAILURE(false, "%s is not a certificate of server %s; see `keymoot pki show`",
-                              path, server->name);
+        return KM_LOG_FAILURE(
+            false, "%s is not a certificate of server %s" KM_REMEDY "see `keymoot pki show`", path,
+            server->name);
 
     memcpy(key, identity.tls_key, KM_TLS_KEY_LEN);
     server->first_key = km_bytes(key, KM_TLS_KEY_LEN);

@@ -130,9 +130,9 @@ static enum cli_exit fetch_piece(struct job *job, Kmw__Backup *body, Kmw__Reply 
     uint64_t total = job->first->backup->len;
     size_t len = (*ret)->backup->data.len;
     if (len == 0 || len > total - job->offset)
-        return KM_LOG_FAILURE(
-            CLI_FAILED,
-            "the server sent a piece of the backup with a wrong length; check its version");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "the server sent a piece of the backup with a wrong length" KM_REMEDY
+                              "check its version");
 
     job->offset += len;
     if (isatty(STDERR_FILENO))
@@ -310,9 +310,10 @@ static bool print_share(unsigned number, const char *text)
 static enum km_err generate_shares(struct job *job)
 {
     if (!job->custodian_paths && is_output_discarded())
-        return KM_LOG_FAILURE(KM_ERR_IO,
-                              "standard output is closed or /dev/null, so the shares would be "
-                              "lost; send it to a terminal or a file, or use --custodians");
+        return KM_LOG_FAILURE(
+            KM_ERR_IO,
+            "standard output is closed or /dev/null, so the shares would be lost" KM_REMEDY
+            "send it to a terminal or a file, or use --custodians");
 
     KM_TRY(km_shares_generate(job->n_shares, job->quorum, &job->key, &job->key_shares));
 
@@ -351,7 +352,8 @@ static enum km_err print_shares(const struct job *job)
     km_wipe(text, sizeof(text));
     if (!is_printed ||
         (fsync(fileno(km_result_stream())) != 0 && errno != EINVAL && errno != EROFS))
-        return KM_LOG_FAILURE(KM_ERR_IO, "cannot print the shares: %s; no backup was written",
+        return KM_LOG_FAILURE(KM_ERR_IO,
+                              "cannot print the shares: %s" KM_REMEDY "no backup was written",
                               strerror(errno));
 
     return KM_OK;
@@ -366,8 +368,8 @@ static enum km_err check_history(struct job *job)
         !cluster_find_other_history(job->status->cluster_status, &conflict))
         return KM_OK;
 
-    return KM_LOG_FAILURE(KM_ERR_DENIED, "no backup was written, because %s; %s", conflict.reason,
-                          CLUSTER_TWO_HISTORIES_ADVICE);
+    return KM_LOG_FAILURE(KM_ERR_DENIED, "no backup was written, because %s" KM_REMEDY "%s",
+                          KM_ERROR_TEXT(&conflict), CLUSTER_TWO_HISTORIES_ADVICE);
 }
 
 static enum km_err read_own_file(const struct job *job, struct km_backup *ret)
@@ -403,7 +405,8 @@ static enum km_err write_file(struct job *job, struct km_backup *ret)
 
     if (read_own_file(job, ret) != KM_OK || km_backup_decrypt(ret, &job->key, NULL) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_CORRUPT,
-                              "%s failed the check after writing; do not rely on it", job->out);
+                              "%s failed the check after writing" KM_REMEDY "do not rely on it",
+                              job->out);
     return KM_OK;
 }
 
@@ -416,17 +419,17 @@ static enum km_err accept_existing_file(struct job *job, struct km_backup *ret)
 
     if (read_own_file(job, ret) != KM_OK ||
         !km_bytes_equal(ret->header->content_id, job->header.content_id))
-        return KM_LOG_FAILURE(
-            KM_ERR_EXISTS,
-            "%s exists already with other content and was left as it is; choose another name",
-            job->out);
+        return KM_LOG_FAILURE(KM_ERR_EXISTS,
+                              "%s exists already with other content and was left as it is" KM_REMEDY
+                              "choose another name",
+                              job->out);
 
     /* A shell redirection of this run may already have overwritten the earlier run's shares. */
     if (!job->custodian_paths)
         return KM_LOG_FAILURE(
             KM_ERR_EXISTS,
-            "%s was written already, but its shares cannot be printed again; take a new backup "
-            "under another name",
+            "%s was written already, but its shares cannot be printed again" KM_REMEDY
+            "take a new backup under another name",
             job->out);
 
     if (km_file_sync_parent(job->out, &error) != KM_OK)

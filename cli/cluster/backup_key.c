@@ -69,7 +69,7 @@ static void read_servers_file(struct backup_key *key, const Kmw__BackupHeader *h
     cli_prepare_key_file(NULL, key->server.path);
     if (read_source(key, header, key->server.conf.master_key, &error) != KM_OK &&
         read_source(key, header, key->server.conf.next_master_key, &(struct km_error){0}) != KM_OK)
-        km_log(KM_LOG_WARN, "the master key is left out: %s", error.reason);
+        km_log(KM_LOG_WARN, "the master key is left out: %s", KM_ERROR_TEXT(&error));
 }
 
 static enum km_err check_copy(const struct backup_key *key, const Kmw__BackupHeader *header)
@@ -80,14 +80,15 @@ static enum km_err check_copy(const struct backup_key *key, const Kmw__BackupHea
     if (km_master_key_file_storage(key->copy_path, &storage, NULL) == KM_OK &&
         storage.protection != KM_PROTECTION_NONE)
         return KM_LOG_FAILURE(KM_ERR_DENIED,
-                              "%s is %s, so it would be lost with that device; leave out "
-                              "--master-key-copy on a server, which includes the key",
+                              "%s is %s, so it would be lost with that device" KM_REMEDY
+                              "leave out --master-key-copy on a server, which includes the key",
                               key->copy_path, km_protection_text(storage.protection));
     if (local_server_shares_disk(&key->server, key->copy_path))
-        return KM_LOG_FAILURE(KM_ERR_DENIED,
-                              "%s is on the disk of server %s, so it would be lost with it; name "
-                              "a copy on other storage, or leave out --master-key-copy",
-                              key->copy_path, key->server.conf.name);
+        return KM_LOG_FAILURE(
+            KM_ERR_DENIED,
+            "%s is on the disk of server %s, so it would be lost with it" KM_REMEDY
+            "name a copy on other storage, or leave out --master-key-copy",
+            key->copy_path, key->server.conf.name);
 
     return km_backup_read_master_key(header, key->copy_path, &value, NULL);
 }

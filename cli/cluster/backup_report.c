@@ -83,7 +83,7 @@ static void describe_needs(const Kmw__BackupHeader *header, const Kmw__BackupDon
             printf("key backup:  %s (index %" PRIu64 ")\n", time, reply->key_backup_index);
             km_result_set("key_backup_index=%" PRIu64, reply->key_backup_index);
         }
-        proofs.master_key_place = place.reason;
+        proofs.master_key_place = place.cause;
     }
 
     km_backup_list_needs(header, &proofs, NULL /* stream */);
@@ -106,8 +106,10 @@ enum cli_exit backup_report(const char *path, const Kmw__BackupHeader *header,
     enum cli_exit code = CLI_LOGGED(cluster_try_call, cluster_connect(), &request, &reply);
     if (code != CLI_OK) {
         km_backup_list_needs(header, &(struct km_proofs){0}, stdout);
-        return KM_LOG_FAILURE(
-            code, "%s is a complete backup, so keep it; but the cluster has not recorded it", path);
+        return KM_LOG_FAILURE(code,
+                              "%s is a complete backup, so keep it" KM_REMEDY
+                              "but the cluster has not recorded it",
+                              path);
     }
 
     describe_needs(header, reply->backup_done);
@@ -134,7 +136,8 @@ enum cli_exit cli_hsm_confirm_spare(void)
               "and old key sets be retired. Repeat both steps after each `keymoot hsm rotate`.",
               "5c0e7d1a9b3f42e6 --context prod-operator");
     if (fingerprint[0] == '\0')
-        return KM_LOG_FAILURE(CLI_USAGE, "FINGERPRINT is empty; see `keymoot backup verify`");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "FINGERPRINT is empty" KM_REMEDY "see `keymoot backup verify`");
 
     body.spare_key_set = (char *)fingerprint;
     const Kmw__Reply *reply = cluster_call_or_exit(&body.base);

@@ -109,6 +109,7 @@ enum cli_exit cli_status(void)
     cli_table_print(table);
     cli_table_free(table);
     if (!is_serving)
-        return KM_LOG_FAILURE(CLI_UNREACHABLE, "found no server that serves; run `keymoot doctor`");
+        return KM_LOG_FAILURE(CLI_UNREACHABLE,
+                              "found no server that serves" KM_REMEDY "run `keymoot doctor`");
     return CLI_OK;
 }

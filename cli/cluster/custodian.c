@@ -45,10 +45,10 @@ static enum km_err read_custodian(const char *path, const struct km_client_conf 
     if (!err && !compute_key_id(X509_get0_pubkey(ret->certificate), ret->key_id))
         err = km_fail(error, KM_ERR_CRYPTO, "unusable public key");
     if (err)
-        return km_fail(
-            error, KM_ERR_CONF,
-            "%s is not a custodian of cluster %s: %s; see `keymoot pki issue custodian/NAME`", path,
-            conf->cluster, error->reason);
+        return km_fail_amended(error, KM_ERR_CONF,
+                               "%s is not a custodian of cluster %s: %s" KM_REMEDY
+                               "see `keymoot pki issue custodian/NAME`",
+                               path, conf->cluster, error->cause);
 
     int len = i2d_X509(ret->certificate, &ret->der.data);
     km_check_allocation(len > 0);
@@ -78,8 +78,8 @@ static enum km_err add_custodian(const char *path, const struct km_client_conf *
     for (unsigned i = 0; i < n; i++)
         if (is_same_custodian(&list[i], &list[n]))
             return km_fail(error, KM_ERR_CONF,
-                           "%s repeats the name or key of %s; name each custodian once", path,
-                           list[i].identity.uri);
+                           "%s repeats the name or key of %s" KM_REMEDY "name each custodian once",
+                           path, list[i].identity.uri);
     return KM_OK;
 }
 
@@ -237,9 +237,10 @@ static enum cli_exit print_own_share(const struct km_backup *backup, const char 
         if (print_share(backup, backup->header->shares[i], key))
             return CLI_OK;
 
-    return KM_LOG_FAILURE(
-        CLI_FAILED, "%s has no share for %s; use the key that you had when the backup was taken",
-        backup->path, key_path);
+    return KM_LOG_FAILURE(CLI_FAILED,
+                          "%s has no share for %s" KM_REMEDY
+                          "use the key that you had when the backup was taken",
+                          backup->path, key_path);
 }
 
 enum cli_exit cli_backup_share(void)

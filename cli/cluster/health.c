@@ -66,7 +66,7 @@ static void check_links(const struct cluster_report *report, size_t from,
     const Kmw__ClusterStatusReply *status = report->status;
     const Kmw__ClusterStatusReply *own = cluster_own_status(report, from);
     const char *name = status->servers[from]->name;
-    char remedy[KM_ERROR_REASON_MAX];
+    char remedy[KM_ERROR_CAUSE_MAX];
 
     for (size_t to = 0; own && to < status->n_servers; to++) {
         const Kmw__Server *peer = cluster_find(own, status->servers[to]->id);
@@ -85,7 +85,7 @@ static void check_links(const struct cluster_report *report, size_t from,
 
 static void check_removal(const Kmw__Server *removed, const struct km_findings *findings)
 {
-    char remedy[KM_ERROR_REASON_MAX];
+    char remedy[KM_ERROR_CAUSE_MAX];
 
     if (removed->tls_keys.len == 0 || removed->has_notice)
         return;
@@ -281,12 +281,12 @@ bool cluster_timers_are_too_short(const struct cluster_report *report, struct km
 static void check_timers(const struct cluster_report *report, const struct km_findings *findings)
 {
     struct km_error command = {0};
-    char remedy[2 * KM_ERROR_REASON_MAX];
+    char remedy[2 * KM_ERROR_CAUSE_MAX];
 
     if (!cluster_timers_are_too_short(report, &command))
         return;
 
-    snprintf(remedy, sizeof(remedy), "run `%s`", command.reason);
+    snprintf(remedy, sizeof(remedy), "run `%s`", KM_ERROR_TEXT(&command));
     km_health_report_with(findings, KM_HEALTH_TIMERS, remedy,
                           "the round trips are too long for the election timeout of %u ms, so "
                           "elections may fail: the longest takes %u ms",

@@ -104,7 +104,7 @@ static enum cli_exit adopt_one(struct km_client *client, struct adoption *adopti
     } else {
         add_row(table, adoption->body.object, cli_is_refusal(code) ? "refused" : "failed",
                 &nothing);
-        hsm_object_log(KM_LOG_ERROR, adoption->body.object, error.reason);
+        hsm_object_log(KM_LOG_ERROR, adoption->body.object, KM_ERROR_TEXT(&error));
     }
 
     return code;
@@ -129,9 +129,10 @@ static enum cli_exit adopt_selected(const struct hsm_objects *objects, struct ad
         cli_table_print(table);
     else
         result = KM_LOG_FAILURE(
-            CLI_FAILED, "this server's HSM has no matching private key, secret key or certificate; "
-                        "--all --dry-run lists the objects that keymoot did not create, and "
-                        "`keymoot hsm orphans` those from before a restore");
+            CLI_FAILED,
+            "this server's HSM has no matching private key, secret key or certificate" KM_REMEDY
+            "--all --dry-run lists the objects that keymoot did not create, and `keymoot hsm "
+            "orphans` those from before a restore");
 
     cli_table_free(table);
     return result;
@@ -145,9 +146,10 @@ static bool read_public_key(const char *path, ProtobufCBinaryData *ret)
 
     if (!file ||
         PEM_bytes_read_bio(&ret->data, &len, NULL, PEM_STRING_PUBLIC, file, NULL, NULL) != 1)
-        return KM_LOG_FAILURE(
-            false, "cannot read a PEM public key from %s; convert it with `openssl pkey -pubout`",
-            path);
+        return KM_LOG_FAILURE(false,
+                              "cannot read a PEM public key from %s" KM_REMEDY
+                              "convert it with `openssl pkey -pubout`",
+                              path);
 
     ret->len = (size_t)len;
     return true;

@@ -95,7 +95,7 @@ static enum cli_exit remove_orphans(const struct hsm_objects *objects, unsigned 
         if (code == CLI_OK) {
             n_removed++;
         } else {
-            hsm_object_log(KM_LOG_ERROR, body.object, error.reason);
+            hsm_object_log(KM_LOG_ERROR, body.object, KM_ERROR_TEXT(&error));
             result = code;
         }
     }

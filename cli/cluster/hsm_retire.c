@@ -85,16 +85,15 @@ static enum cli_exit report_nothing_to_retire(const Kmw__HsmSurveyReply *survey,
         if (!is_state_known(survey->hsms[i]))
             return KM_LOG_FAILURE(
                 CLI_FAILED,
-                "key set %u is the current one, but the key sets of server %s are unknown; "
+                "key set %u is the current one, but the key sets of server %s are unknown" KM_REMEDY
                 "start that server and see keymoot hsm status there, or remove it if it is lost",
                 current, survey->hsms[i]->server);
 
         if (has_set(survey->hsms[i], current + 1))
-            return KM_LOG_FAILURE(
-                CLI_FAILED,
-                "key set %u is still the current one: not all HSMs have the same key set %u; "
-                "see keymoot hsm status on server %s",
-                current, current + 1, survey->hsms[i]->server);
+            return KM_LOG_FAILURE(CLI_FAILED,
+                                  "key set %u is still the current one: not all HSMs have the same "
+                                  "key set %u" KM_REMEDY "see keymoot hsm status on server %s",
+                                  current, current + 1, survey->hsms[i]->server);
     }
 
     printf("Nothing to retire: key set %u is the only one.\n", current);
@@ -127,9 +126,9 @@ static enum cli_exit destroy_everywhere(const Kmw__HsmSurveyReply *survey, Kmw__
         else
             code = KM_LOG_FAILURE(
                 CLI_FAILED,
-                "server %s may still have retired key sets: %s; repeat this command when that "
-                "server runs, or remove it if it is lost",
-                server->name, error.reason);
+                "server %s may still have retired key sets: %s" KM_REMEDY
+                "repeat this command when that server runs, or remove it if it is lost",
+                server->name, KM_ERROR_TEXT(&error));
     }
 
     return code;
@@ -191,10 +190,10 @@ static enum cli_exit reset(const Kmw__HsmSurveyReply *survey)
 
     for (size_t i = 0; i < listed->n_sets; i++) {
         if (listed->sets[i]->records > 0)
-            return KM_LOG_FAILURE(
-                CLI_FAILED,
-                "%" PRIu64 " keys need key set %u; join an HSM that has it, or destroy them first",
-                listed->sets[i]->records, listed->sets[i]->number);
+            return KM_LOG_FAILURE(CLI_FAILED,
+                                  "%" PRIu64 " keys need key set %u" KM_REMEDY
+                                  "join an HSM that has it, or destroy them first",
+                                  listed->sets[i]->records, listed->sets[i]->number);
     }
 
     for (size_t i = 0; i < listed->n_sets; i++) {

@@ -149,8 +149,8 @@ static const struct survey *require_survey(bool needs_lease)
     if (survey.state)
         return &survey;
 
-    km_log(KM_LOG_ERROR,
-           "no server knows the current state of the master key; see `keymoot cluster status`");
+    km_log(KM_LOG_ERROR, "no server knows the current state of the master key" KM_REMEDY
+                         "see `keymoot cluster status`");
     cli_exit(CLI_UNREACHABLE);
 }
 
@@ -286,7 +286,8 @@ static ProtobufCBinaryData find_target(const struct survey *survey)
 static bool answers(const struct member *member)
 {
     if (!member->keys)
-        km_log(KM_LOG_ERROR, "server %s does not answer; start it or remove it from the cluster",
+        km_log(KM_LOG_ERROR,
+               "server %s does not answer" KM_REMEDY "start it or remove it from the cluster",
                member->server->name);
     return member->keys != NULL;
 }
@@ -306,11 +307,13 @@ static bool is_ready(const struct member *member, ProtobufCBinaryData target)
     if (file->error[0] != '\0')
         km_log(KM_LOG_ERROR, "server %s: %s", name, file->error);
     else if (file->check.len == 0 || target.len == 0)
-        km_log(KM_LOG_ERROR, "server %s has no new master key; install it as %s, or use --generate",
+        km_log(KM_LOG_ERROR,
+               "server %s has no new master key" KM_REMEDY "install it as %s, or use --generate",
                name, file->source);
     else
         km_log(KM_LOG_ERROR,
-               "server %s has key %s in %s, but another server has %s; install the same key on all",
+               "server %s has key %s in %s, but another server has %s" KM_REMEDY
+               "install the same key on all",
                name, format_check(file->check).text, file->source, format_check(target).text);
     return false;
 }
@@ -352,7 +355,8 @@ static enum cli_exit generate_key(const struct survey *survey,
         reply->master_key_status->check.len != KM_MASTER_CHECK_LEN ||
         is_same_key(reply->master_key_status->check, current))
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "server %s reports an unexpected key; check its version and its log",
+                              "server %s reports an unexpected key" KM_REMEDY
+                              "check its version and its log",
                               survey->members[0].server->name);
 
     memcpy(ret_check, reply->master_key_status->check.data, KM_MASTER_CHECK_LEN);
@@ -378,8 +382,8 @@ static enum cli_exit wait_for_files(const struct survey *survey, ProtobufCBinary
             usleep(POLL_US);
         else
             return KM_LOG_FAILURE(CLI_UNREACHABLE,
-                                  "server %s has not moved the new key to its master_key; see its "
-                                  "log and `keymoot master-key status`",
+                                  "server %s has not moved the new key to its master_key" KM_REMEDY
+                                  "see its log and `keymoot master-key status`",
                                   member.server->name);
     }
 
@@ -416,10 +420,10 @@ static enum cli_exit wait_for_resealing(unsigned stall_s)
         usleep(POLL_US);
     }
 
-    return KM_LOG_FAILURE(
-        CLI_UNREACHABLE,
-        "resealing made no progress for %u s; see the servers' logs, then repeat this command",
-        stall_s);
+    return KM_LOG_FAILURE(CLI_UNREACHABLE,
+                          "resealing made no progress for %u s" KM_REMEDY
+                          "see the servers' logs, then repeat this command",
+                          stall_s);
 }
 
 static enum cli_exit rotate(const struct survey *survey, bool generates, unsigned stall_s)

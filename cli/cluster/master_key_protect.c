@@ -22,14 +22,16 @@ static enum cli_exit protect_other_keys(const struct km_server_conf *conf)
     enum km_err err =
         km_tls_key_protect((char *[]){conf->master_key, conf->next_master_key}, conf->key, &error);
     if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s; %s, and repeat this command", error.reason,
+        return KM_LOG_FAILURE(CLI_FAILED, "%s" KM_REMEDY "%s, and repeat this command",
+                              KM_ERROR_TEXT(&error),
                               err == KM_ERR_BUSY ? KM_LOST_TLS_KEY_ADVICE : "fix the cause");
 
     km_print(stdout, "The TLS key %s is %s.\n", conf->key,
              km_protection_text(km_tls_key_protection(conf->key, NULL)));
 
     if (admin_keys_protect(conf, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s; then repeat this command", error.reason);
+        return KM_LOG_FAILURE(CLI_FAILED, "%s" KM_REMEDY "then repeat this command",
+                              KM_ERROR_TEXT(&error));
     return CLI_OK;
 }
 
@@ -45,10 +47,11 @@ static enum cli_exit protect(const struct km_server_conf *conf, const char *name
         km_protection_choose(name, conf->path, conf->hsm.is_there, &protection, &error) != KM_OK)
         return cli_fail(CLI_USAGE, &error);
     if (!name && protection == KM_PROTECTION_NONE)
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "this server has neither an HSM nor a TPM; add [hsm] to %s "
-                              "(docs/reference/hsm.md), or enable the TPM in the firmware",
-                              conf->path);
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "this server has neither an HSM nor a TPM" KM_REMEDY
+            "add [hsm] to %s (docs/reference/hsm.md), or enable the TPM in the firmware",
+            conf->path);
 
     cli_prepare_key_file(NULL, conf->path);
     if (km_master_key_protect((char *[]){conf->master_key, conf->next_master_key}, protection,
@@ -91,7 +94,8 @@ enum cli_exit cli_master_key_protect(void)
               "encrypts it anew. Repeat the command if it is interrupted.",
               "--server-config /etc/keymoot/server.conf");
     if (km_server_conf_read(config, &conf, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s; --server-config takes a server.conf", error.reason);
+        return KM_LOG_FAILURE(CLI_CONF, "%s" KM_REMEDY "--server-config takes a server.conf",
+                              KM_ERROR_TEXT(&error));
 
     KM_TRY(cli_disable_core_dumps());
     return protect(&conf, protection);

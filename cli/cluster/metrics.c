@@ -57,7 +57,7 @@ static void add_sample(const struct metrics_listing *listing, const char *server
 
 static enum cli_exit add_server(const struct metrics_listing *listing, const Kmw__Server *server)
 {
-    struct km_error error = {.reason = "it is down; see `keymoot cluster status`"};
+    struct km_error error = {.cause = "it is down", .remedy = "see `keymoot cluster status`"};
     Kmw__Metrics body = KMW__METRICS__INIT;
     Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
@@ -97,9 +97,10 @@ static enum cli_exit print_all(struct metrics_listing *listing,
     enum cli_exit result = CLI_OK;
 
     if (status->n_servers == 0)
-        return KM_LOG_FAILURE(CLI_UNREACHABLE,
-                              "the servers are unknown, because the one that "
-                              "answered has no lease; see `keymoot cluster status`");
+        return KM_LOG_FAILURE(
+            CLI_UNREACHABLE,
+            "the servers are unknown, because the one that answered has no lease" KM_REMEDY
+            "see `keymoot cluster status`");
 
     listing->table = cli_table_new("", columns, false /* is_json */);
     listing->servers = json_array();
@@ -115,7 +116,8 @@ static enum cli_exit print_all(struct metrics_listing *listing,
     for (size_t i = 0; result == CLI_OK && i < listing->names.n; i++)
         if (!json_object_get(listing->found, listing->names.items[i]))
             result = KM_LOG_FAILURE(CLI_NOT_FOUND,
-                                    "no server has the metric %s; see `keymoot cluster metrics`",
+                                    "no server has the metric %s" KM_REMEDY
+                                    "see `keymoot cluster metrics`",
                                     listing->names.items[i]);
 
     if (cli_options.is_json)

@@ -134,8 +134,9 @@ static enum km_err recheck_removal(struct km_error *error)
     if (!has_new_warning)
         return KM_OK;
 
-    km_error_set(error, "the removal is approved, but became unsafe during the wait; repair the "
-                        "other servers (see `keymoot cluster status`), then repeat this command");
+    km_error_set(
+        error, "the removal is approved, but became unsafe during the wait" KM_REMEDY
+               "repair the other servers (see `keymoot cluster status`), then repeat this command");
     return KM_ERR_REFUSED;
 }
 
@@ -237,7 +238,8 @@ static enum cli_exit remove_server(const Kmw__Server *server, unsigned timeout_s
     }
 
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "applications still accept server %s; repeat this command",
+        return KM_LOG_FAILURE(code,
+                              "applications still accept server %s" KM_REMEDY "repeat this command",
                               server->name);
 
     return CLI_OK;
@@ -251,15 +253,16 @@ enum cli_exit cluster_confirm_and_remove(const struct cluster_selector *selector
 
     print_removal(status, server);
     if (!shown.has_other_voters)
-        return KM_LOG_FAILURE(CLI_REFUSED, "server %s is the only voter; promote another one first",
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "server %s is the only voter" KM_REMEDY "promote another one first",
                               server->name);
 
     fflush(stdout);
     if (shown.loses_adopted_keys && !allows_unusable_keys)
         return KM_LOG_FAILURE(CLI_REFUSED,
-                              "adopted keys would stop working without server %s; `keymoot hsm "
-                              "adopt --all --dry-run` lists them there; copy them to another HSM "
-                              "with the vendor's tools, or add --allow-unusable-keys",
+                              "adopted keys would stop working without server %s" KM_REMEDY
+                              "`keymoot hsm adopt --all --dry-run` lists them there; copy them to "
+                              "another HSM with the vendor's tools, or add --allow-unusable-keys",
                               server->name);
 
     km_log(KM_LOG_WARN,

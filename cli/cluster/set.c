@@ -111,11 +111,13 @@ enum cli_exit cli_cluster_set(void)
 
     bool has_settings = set.election_ms != 0 || set.lease_ms != 0 || zone;
     if (promotion.after_s != 0 && promotion.voters == NOT_GIVEN)
-        return KM_LOG_FAILURE(CLI_USAGE, "--promote-after needs --auto-promote; give both");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--promote-after needs --auto-promote" KM_REMEDY "give both");
     if (!has_settings && promotion.voters == NOT_GIVEN)
-        return KM_LOG_FAILURE(
-            CLI_USAGE, "nothing to change; give --election-timeout, --lease, --leader-zone "
-                       "or --auto-promote, or run `keymoot cluster status` to see the settings");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "nothing to change" KM_REMEDY
+                              "give --election-timeout, --lease, --leader-zone or --auto-promote, "
+                              "or run `keymoot cluster status` to see the settings");
 
     set.sets_leader_zone = zone != NULL;
     if (zone && strcmp(zone, "none") != 0)

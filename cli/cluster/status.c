@@ -341,7 +341,8 @@ static void print_json(const struct cluster_report *report, struct cli_table *ta
         "auto_promote_voters", (json_int_t)status->auto_promote_voters,
         "auto_promote_after_s", (json_int_t)status->auto_promote_after_s,
         "settings", settings_json(status->settings),
-        "timers_remedy", cluster_timers_are_too_short(report, &remedy) ? remedy.reason : NULL,
+        "timers_remedy",
+            cluster_timers_are_too_short(report, &remedy) ? KM_ERROR_TEXT(&remedy) : NULL,
         "last_backup", last_backup_json(status),
         "keys_since_backup", count_json(status, status->keys_since_backup),
         "open_alerts", count_json(status, status->open_alerts),
@@ -411,7 +412,7 @@ static void print_report(const Kmw__ClusterStatusReply *status, bool is_json)
     cluster_find_all(&report, findings);
     if (cluster_find_other_history(status, &conflict))
         km_health_report_with(&list, KM_HEALTH_HISTORY, CLUSTER_TWO_HISTORIES_ADVICE, "%s",
-                              conflict.reason);
+                              KM_ERROR_TEXT(&conflict));
 
     if (is_json) {
         print_json(&report, table, findings);

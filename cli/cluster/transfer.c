@@ -27,7 +27,7 @@ static bool matches(const struct target *target, const Kmw__Server *server)
 static bool can_lead(const Kmw__Server *server, struct km_error *error)
 {
     if (strcmp(server->role, "voter") != 0) {
-        km_error_set(error, "it is a %s; see `keymoot cluster promote`", server->role);
+        km_error_set(error, "it is a %s" KM_REMEDY "see `keymoot cluster promote`", server->role);
         return false;
     }
 
@@ -48,7 +48,7 @@ static void log_unknown_target(const Kmw__ClusterStatusReply *status, const stru
         len += (size_t)snprintf(list + len, sizeof(list) - len, "%s%s (zone %s)", i > 0 ? ", " : "",
                                 status->servers[i]->name, status->servers[i]->zone);
 
-    km_log(KM_LOG_ERROR, "there is no %s '%s'; the servers are %s",
+    km_log(KM_LOG_ERROR, "there is no %s '%s'" KM_REMEDY "the servers are %s",
            target->name ? "server" : "zone", target->name ? target->name : target->zone, list);
 }
 
@@ -73,7 +73,7 @@ static const Kmw__Server *choose(const Kmw__ClusterStatusReply *status, const st
     }
 
     if (refused)
-        km_log(KM_LOG_ERROR, "server %s cannot lead: %s", refused->name, error.reason);
+        km_log(KM_LOG_ERROR, "server %s cannot lead: %s", refused->name, KM_ERROR_TEXT(&error));
     else
         log_unknown_target(status, target);
     return NULL;

@@ -20,7 +20,8 @@ void cli_exec_admin(char **arguments)
     const char *program = km_find_admin();
 
     execvp(program, arguments);
-    km_log(KM_LOG_ERROR, "cannot execute %s: %s; " KM_NO_SERVER_REMEDY, program, strerror(errno));
+    km_log(KM_LOG_ERROR, "cannot execute %s: %s" KM_REMEDY KM_NO_SERVER_REMEDY, program,
+           strerror(errno));
 }
 
 /* server.conf names a library to load, so nobody else may have been able to put it there. */
@@ -64,7 +65,6 @@ enum km_err cli_unseal_tls_key(const char *path, struct km_secret *content, stru
     pthread_mutex_unlock(&lock);
 
     if (err == KM_ERR_BUSY && error)
-        km_error_set(error, "%s; meanwhile, administer the cluster from another machine",
-                     error->reason);
+        km_error_advise(error, "meanwhile, administer the cluster from another machine");
     return err;
 }

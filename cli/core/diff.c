@@ -92,7 +92,8 @@ static enum cli_exit run_diff(const char *const *arguments, FILE *output)
 
     pid_t pid = km_program_spawn(arguments, (struct km_streams){.out = fileno(output)}, &error);
     if (pid < 0)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s; install diffutils", error.reason);
+        return KM_LOG_FAILURE(CLI_FAILED, "%s" KM_REMEDY "install diffutils",
+                              KM_ERROR_TEXT(&error));
 
     int status = km_program_wait(pid); /* 0 if the texts are equal, 1 if they differ */
     bool is_readable = lseek(fileno(output), 0, SEEK_SET) == 0;
@@ -101,9 +102,8 @@ static enum cli_exit run_diff(const char *const *arguments, FILE *output)
         print_line(line);
 
     if ((status != 0 && status != 1) || !feof(output) || fflush(stdout) != 0 || ferror(stdout))
-        return KM_LOG_FAILURE(
-            CLI_FAILED,
-            "diff did not print all differences; check that the output is not closed or full");
+        return KM_LOG_FAILURE(CLI_FAILED, "diff did not print all differences" KM_REMEDY
+                                          "check that the output is not closed or full");
 
     return CLI_OK;
 }

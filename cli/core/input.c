@@ -55,9 +55,9 @@ enum cli_exit cli_input_read(const char *path, size_t len_max, struct km_secret 
     if (len == 0)
         return KM_LOG_FAILURE(CLI_FAILED, "%s is empty", name);
     if (len > len_max)
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "%s is longer than %zu KiB; check that it is the right file", name,
-                              len_max / 1024);
+        return KM_LOG_FAILURE(
+            CLI_FAILED, "%s is longer than %zu KiB" KM_REMEDY "check that it is the right file",
+            name, len_max / 1024);
 
     km_secret_shrink(ret, len);
     return CLI_OK;

@@ -19,9 +19,11 @@ enum cli_exit out_file_check(const char *path, bool is_forced)
     /* Even --force must not replace /dev/null or /dev/stdout. */
     if (!S_ISREG(st.st_mode))
         return KM_LOG_FAILURE(
-            CLI_FAILED, "%s is not a regular file; name one, or redirect standard output", path);
+            CLI_FAILED,
+            "%s is not a regular file" KM_REMEDY "name one, or redirect standard output", path);
     if (!is_forced)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s exists already; add --force to replace it", path);
+        return KM_LOG_FAILURE(CLI_FAILED, "%s exists already" KM_REMEDY "add --force to replace it",
+                              path);
     return CLI_OK;
 }
 

@@ -91,7 +91,7 @@ void doctor_check_backup_timer(struct doctor *doctor)
     if (settings.config && settings.n_custodians > 0 &&
         !custodians_check(settings.config, settings.custodians, (unsigned)settings.quorum,
                           doctor->best != NULL, &error)) {
-        doctor_add(doctor, DOCTOR_WARNING, "the backup timer will fail: %s", error.reason);
+        doctor_add(doctor, DOCTOR_WARNING, "the backup timer will fail: %s", KM_ERROR_TEXT(&error));
         doctor_remedy(doctor, "follow docs/guides/replace-a-custodian.md, or for a new CA, "
                               "docs/guides/replace-the-ca.md");
     }

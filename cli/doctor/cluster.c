@@ -46,7 +46,7 @@ static void report_unreachable(struct doctor *doctor, const struct doctor_view *
     const struct km_client_server *server = &probe->server;
 
     doctor_add(doctor, DOCTOR_ERROR, "server %s at %s: %s", server->name, server->address,
-               probe->error.reason);
+               KM_ERROR_TEXT(&probe->error));
 
     if (probe->err == KM_ERR_TLS || probe->err == KM_ERR_IDENTITY)
         doctor_remedy(doctor,
@@ -94,11 +94,11 @@ void doctor_check_peer_ports(struct doctor *doctor)
     const struct doctor_view *view = &doctor->views[DOCTOR_SERVER];
 
     DOCTOR_EACH_PROBE (probe, view) {
-        if (probe->peer_error.reason[0] == '\0' || doctor_is_former_member(view, probe))
+        if (probe->peer_error.cause[0] == '\0' || doctor_is_former_member(view, probe))
             continue;
 
         doctor_add(doctor, DOCTOR_ERROR, "server %s at %s: %s", probe->server.name,
-                   probe->peer_address, probe->peer_error.reason);
+                   probe->peer_address, KM_ERROR_TEXT(&probe->peer_error));
         doctor_remedy(doctor, START_REMEDY, probe->server.name, probe->peer_address);
     }
 

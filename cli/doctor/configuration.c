@@ -43,7 +43,7 @@ void doctor_check_configuration(struct doctor *doctor)
             continue;
 
         if (!view->conf.certificate) {
-            doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
+            doctor_add(doctor, DOCTOR_ERROR, "%s", KM_ERROR_TEXT(&view->error));
             doctor_remedy(doctor, "correct %s, and make it readable for this user", view->path);
         } else if (view->tls) {
             doctor_add(doctor, DOCTOR_OK, "%s: %s of cluster %s", view->path,
@@ -181,7 +181,7 @@ static void check_ca_file(struct doctor *doctor, const char *path, long long *fi
     while (file && (ca = PEM_read_bio_X509_AUX(file, NULL, NULL, (char[]){""}))) {
         struct km_validity validity = km_validity_of(ca);
 
-        if (report_expiry(doctor, what.reason, validity.start_s, validity.end_s, DOCTOR_WARNING,
+        if (report_expiry(doctor, what.cause, validity.start_s, validity.end_s, DOCTOR_WARNING,
                           first_end_s))
             doctor_remedy(doctor, NEW_CA_REMEDY);
         X509_free(ca);
@@ -236,7 +236,7 @@ static void check_server_certificates(struct doctor *doctor, long long *first_en
             continue;
 
         km_error_set(&what, "the certificate of server %s", peer->name);
-        if (report_expiry(doctor, what.reason, peer->not_before, peer->not_after, DOCTOR_ERROR,
+        if (report_expiry(doctor, what.cause, peer->not_before, peer->not_after, DOCTOR_ERROR,
                           first_end_s))
             doctor_remedy(doctor, "on server %s, run `keymoot doctor`", peer->name);
     }
@@ -254,13 +254,13 @@ static void report_unusable(struct doctor *doctor, const struct doctor_view *vie
         doctor_add(doctor, DOCTOR_SKIPPED, "%s: the permissions do not allow its use",
                    view->conf.certificate);
     } else if (doctor_is_encrypted(view->conf.key)) {
-        doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
+        doctor_add(doctor, DOCTOR_ERROR, "%s", KM_ERROR_TEXT(&view->error));
         doctor_remedy(doctor, "repair the HSM or TPM; " KM_LOST_TLS_KEY_ADVICE);
     } else if (view->conf.jwt) {
-        doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
+        doctor_add(doctor, DOCTOR_ERROR, "%s", KM_ERROR_TEXT(&view->error));
         doctor_remedy(doctor, "keymoot renew --config %s", KM_SHELL_WORD(view->path));
     } else if (!is_server_view(doctor, view)) {
-        doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
+        doctor_add(doctor, DOCTOR_ERROR, "%s", KM_ERROR_TEXT(&view->error));
         doctor_remedy(
             doctor,
             "correct certificate, key and ca in %s, or have an officer run `keymoot identity "

@@ -118,6 +118,7 @@ bool doctor_require_status(struct doctor *doctor, const char *what)
 {
     const struct doctor_view *admin = &doctor->views[DOCTOR_ADMIN];
     const char *why = "no server has answered the administrator";
+    char text[KM_ERROR_TEXT_MAX];
 
     if (doctor->report.status)
         return true;
@@ -125,8 +126,8 @@ bool doctor_require_status(struct doctor *doctor, const char *what)
     if (admin->path[0] == '\0')
         why = "needs an administrator's certificate (--context)";
     DOCTOR_EACH_PROBE (probe, admin)
-        if (probe->status_error.reason[0] != '\0')
-            why = probe->status_error.reason;
+        if (probe->status_error.cause[0] != '\0')
+            why = km_error_text(&probe->status_error, text);
 
     doctor_add(doctor, DOCTOR_SKIPPED, "%s: %s", what, why);
     return false;
@@ -303,11 +304,11 @@ enum cli_exit cli_doctor(void)
     if (!has_views && access(KMIP_DIR "/" KMIP_CERTIFICATE_FILE, F_OK) == 0)
         return KM_LOG_FAILURE(CLI_CONF, "to check the KMIP gateway, " KMIP_DOCTOR_REMEDY, KMIP_DIR);
     if (!has_views)
-        return KM_LOG_FAILURE(
-            CLI_CONF,
-            "%s has neither server.conf nor client.conf; use --dir or --config, or first run "
-            "`keymoot cluster join` or `enroll`; only a new cluster needs `cluster create`",
-            doctor.dir);
+        return KM_LOG_FAILURE(CLI_CONF,
+                              "%s has neither server.conf nor client.conf" KM_REMEDY
+                              "use --dir or --config, or first run `keymoot cluster join` or "
+                              "`enroll`; only a new cluster needs `cluster create`",
+                              doctor.dir);
 
     doctor.results = json_array();
     enum cli_exit code = examine(&doctor, user);

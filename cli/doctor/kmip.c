@@ -41,7 +41,8 @@ static const char *path_of(const char *dir, const char *name, const char *suffix
                            char ret[PATH_MAX])
 {
     if (snprintf(ret, PATH_MAX, "%s/%s%s", dir, name, suffix) >= PATH_MAX)
-        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "the directory's path is too long; choose another"));
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE,
+                                "the directory's path is too long" KM_REMEDY "choose another"));
     return ret;
 }
 
@@ -108,7 +109,7 @@ static void check_token(struct doctor *doctor, const char *dir, const char *toke
     Kmw__KmipClient client = KMW__KMIP_CLIENT__INIT;
     Kmw__KmipConnect body = KMW__KMIP_CONNECT__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    struct km_error error = {.reason = "its configuration or its PIN file is unusable"};
+    struct km_error error = {.cause = "its configuration or its PIN file is unusable"};
     struct login *login = NULL;
     char pin_file[PATH_MAX];
 
@@ -127,7 +128,7 @@ static void check_token(struct doctor *doctor, const char *dir, const char *toke
 
     if (error.rv != CKR_USER_TYPE_INVALID) {
         doctor_add(doctor, DOCTOR_ERROR, "the gateway cannot use token '%s': %s", token,
-                   error.reason);
+                   KM_ERROR_TEXT(&error));
         doctor_remedy(doctor, "check %s and %s, and that the policy allows it `relay`", config,
                       pin_file);
     }
@@ -144,13 +145,13 @@ static void check_gateway(struct doctor *doctor, const char *dir)
 
     if (km_file_exists(path_of(dir, "kmip.env", "", path)) &&
         km_conf_read(path, setting_rows, &settings, &error) != KM_OK) {
-        doctor_add(doctor, DOCTOR_ERROR, "%s", error.reason);
+        doctor_add(doctor, DOCTOR_ERROR, "%s", KM_ERROR_TEXT(&error));
         doctor_remedy(doctor, "keep only the lines TOKEN=LABEL and LISTEN=HOST:PORT in %s", path);
         return;
     }
 
     if (kmip_tls_load(path_of(dir, KMIP_CERTIFICATE_FILE, "", path), &tls, &error) != KM_OK) {
-        doctor_add(doctor, DOCTOR_ERROR, "%s", error.reason);
+        doctor_add(doctor, DOCTOR_ERROR, "%s", KM_ERROR_TEXT(&error));
         doctor_remedy(doctor, ISSUE_REMEDY);
         return;
     }

@@ -318,9 +318,9 @@ static void note_expiry(struct doctor_view *view, const char *token, const Kmw__
                  certificate_name_text(X509_get_subject_name(certificate), name), token,
                  validity.end_s < now_s ? "expired" : "expires",
                  km_utc_format_date((uint64_t)validity.end_s * 1000, date));
-    km_sanitize_text(message.reason);
+    km_error_sanitize(&message);
     if (km_expiry_is_near(validity, now_s))
-        json_array_append_new(view->expiries, json_string(message.reason));
+        json_array_append_new(view->expiries, json_string(KM_ERROR_TEXT(&message)));
 }
 
 /* Returns false if the server has not answered in time. A token that is closed to this application

@@ -27,9 +27,8 @@ static bool is_timer_active(void)
 static void report_uncovered(struct doctor *doctor, const char *path, const struct km_error *error)
 {
     const char *remedy = km_error_remedy(error);
-    size_t len = strlen(error->reason) - (remedy ? strlen(remedy) + strlen("; ") : 0);
 
-    doctor_add(doctor, DOCTOR_WARNING, "nothing renews %s: %.*s", path, (int)len, error->reason);
+    doctor_add(doctor, DOCTOR_WARNING, "nothing renews %s: %s", path, error->cause);
     if (remedy)
         doctor_remedy(doctor, "%s", remedy);
 }

@@ -29,7 +29,7 @@ json_t *doctor_run_server_check(const char *path, const char *user)
 
     pid_t child = km_program_spawn(arguments, (struct km_streams){.out = ends[1]}, &error);
     if (child < 0)
-        km_log(KM_LOG_ERROR, "%s", error.reason);
+        km_log(KM_LOG_ERROR, "%s", KM_ERROR_TEXT(&error));
 
     close(ends[1]);
     json_t *output = json_loadfd(ends[0], 0, NULL);

@@ -22,7 +22,7 @@ static void check_login(struct doctor *doctor, const struct doctor_view *view,
 {
     Kmw__Random body = KMW__RANDOM__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    struct km_error error = {.reason = "the PIN cannot be read"};
+    struct km_error error = {.cause = "the PIN cannot be read"};
     struct login *login = NULL;
 
     if (!pin_file && !km_is_pin_waived(token)) {
@@ -50,9 +50,10 @@ static void check_login(struct doctor *doctor, const struct doctor_view *view,
     if (code == CLI_OK) {
         doctor_add(doctor, DOCTOR_OK, "the login to token '%s' works", token->label);
     } else if (code == CLI_UNREACHABLE) {
-        doctor_add(doctor, DOCTOR_SKIPPED, "the PIN of token '%s': %s", token->label, error.reason);
+        doctor_add(doctor, DOCTOR_SKIPPED, "the PIN of token '%s': %s", token->label,
+                   KM_ERROR_TEXT(&error));
     } else {
-        doctor_add(doctor, DOCTOR_ERROR, "%s", error.reason);
+        doctor_add(doctor, DOCTOR_ERROR, "%s", KM_ERROR_TEXT(&error));
         doctor_remedy(doctor, "get the current PIN from an officer, and correct the PIN file");
     }
 }

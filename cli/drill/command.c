@@ -429,7 +429,7 @@ enum km_err drill_check_restart(const struct drill_fault *fault, struct km_error
         fputs("Run this check, and press Ctrl-C if it fails:\n", stderr);
     if (!drill_run_command(fault, restart_check_of(fault)))
         return km_fail(error, KM_ERR_DENIED,
-                       "a target might not start again, because its check failed; correct the "
-                       "server, or the command in --check");
+                       "a target might not start again, because its check failed" KM_REMEDY
+                       "correct the server, or the command in --check");
     return KM_OK;
 }

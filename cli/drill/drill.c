@@ -81,8 +81,8 @@ static enum cli_exit session_open(struct session *session)
 
     if (reply->history != session->status->history)
         return KM_LOG_FAILURE(CLI_CONF,
-                              "%s and the load's %s are for different clusters; name the right "
-                              "operator with --context or --config",
+                              "%s and the load's %s are for different clusters" KM_REMEDY
+                              "name the right operator with --context or --config",
                               cli_options.config, load_config);
     return CLI_OK;
 }
@@ -102,9 +102,11 @@ static enum km_err prepare_fault(const struct session *session, const struct dri
         .drill = drill, .options = &session->options, .status = session->status->cluster_status};
 
     if (drill->target == TARGET_DISK && !session->options.data)
-        return km_fail(error, KM_ERR_DENIED, "the data directory is unknown; add --data-dir");
+        return km_fail(error, KM_ERR_DENIED,
+                       "the data directory is unknown" KM_REMEDY "add --data-dir");
     if (drill->target == TARGET_CERTIFICATE && !session->options.certificate)
-        return km_fail(error, KM_ERR_DENIED, "the server's files are unknown; add --certificate");
+        return km_fail(error, KM_ERR_DENIED,
+                       "the server's files are unknown" KM_REMEDY "add --certificate");
 
     KM_TRY(drill_choose_targets(ret, target, error));
     if (drill->target == TARGET_CERTIFICATE)
@@ -247,7 +249,7 @@ static enum km_err plan_fault(const struct session *session, struct plan *plan, 
     if (is_left_out(&session->options, drill->name))
         return km_fail(error, KM_ERR_DENIED, "left out with --skip");
     if (drill->target == TARGET_CERTIFICATE && !session->options.ca_dir)
-        return km_fail(error, KM_ERR_DENIED, "it needs the CA; name it with --ca-dir");
+        return km_fail(error, KM_ERR_DENIED, "it needs the CA" KM_REMEDY "name it with --ca-dir");
 
     for (size_t j = 0; j < status->n_servers; j++) {
         const Kmw__Server *server = status->servers[(first + j) % status->n_servers];
@@ -282,7 +284,7 @@ static void make_plan(const struct session *session, struct plan *ret)
 
         drill_result_init(result_of(ret, i), drills[i].name, drills[i].description);
         if (plan_fault(session, ret, i, &error) != KM_OK)
-            skip(result_of(ret, i), error.reason);
+            skip(result_of(ret, i), KM_ERROR_TEXT(&error));
     }
 
     for (struct drill_result *at = results; at < results + ret->report.n; at++) {
@@ -310,7 +312,7 @@ static bool run_planned(struct session *session, const struct drill *drill, cons
 
     if (prepare_safe_fault(session, drill, target, &fault, &error) != KM_OK ||
         drill_check_restart(&fault, &error) != KM_OK) {
-        skip(result, error.reason);
+        skip(result, KM_ERROR_TEXT(&error));
         return true;
     }
 
@@ -349,7 +351,8 @@ static enum cli_exit run_all(struct session *session)
     for (size_t i = 0; i < skipped->n; i++)
         if (!drill_find(skipped->items[i]) && strcmp(skipped->items[i], RESTORE) != 0)
             return KM_LOG_FAILURE(CLI_USAGE,
-                                  "--skip: there is no drill '%s'; see `keymoot drill run --help`",
+                                  "--skip: there is no drill '%s'" KM_REMEDY
+                                  "see `keymoot drill run --help`",
                                   skipped->items[i]);
 
     KM_TRY(session_open(session));

@@ -149,7 +149,7 @@ static void sleep_ms(int64_t ms)
 static bool prepare(struct run *run, struct km_error *error)
 {
     if (!wait_for_health(run, 0 /* interrupts_max */, error)) {
-        km_error_set(error, "the cluster is not fully healthy: %s", error->reason);
+        km_error_amend(error, "the cluster is not fully healthy: %s", error->cause);
         return false;
     }
 
@@ -250,9 +250,10 @@ static bool recover(struct run *run)
     if (!wait_for_health(run, 1 /* the first interrupt only ends the fault */, &error)) {
         run->may_persist = true;
         km_log(KM_LOG_ERROR,
-               "drill: the cluster has not recovered: %s; see `keymoot cluster status`",
-               error.reason);
-        drill_add_objective(result, "recovery", "Full health", false, limit, "%s", error.reason);
+               "drill: the cluster has not recovered: %s" KM_REMEDY "see `keymoot cluster status`",
+               KM_ERROR_TEXT(&error));
+        drill_add_objective(result, "recovery", "Full health", false, limit, "%s",
+                            KM_ERROR_TEXT(&error));
         return false;
     }
 
@@ -321,7 +322,8 @@ bool drill_run_fault(const struct drill_fault *fault, struct drill_result *ret)
         unsigned long lost = drill_load_stop(run.load);
         may_continue &= drill_measure(run.load, lost, ret);
     } else {
-        drill_add_objective(ret, "fault", "Fault", false, "", "not injected: %s", error.reason);
+        drill_add_objective(ret, "fault", "Fault", false, "", "not injected: %s",
+                            KM_ERROR_TEXT(&error));
     }
 
     if (run.may_persist)

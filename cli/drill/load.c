@@ -15,7 +15,7 @@
 
 static enum km_err fail_module(const char *reason, struct km_error *error)
 {
-    snprintf(error->reason, sizeof(error->reason), "%s", reason);
+    snprintf(error->cause, sizeof(error->cause), "%s", reason);
     return KM_ERR_IO;
 }
 

@@ -136,8 +136,8 @@ static void apply_server_defaults(struct drill_options *opt)
     }
 
     if (!opt->check)
-        cli_exit(KM_LOG_FAILURE(
-            CLI_USAGE, "--start needs a check too; add --check 'keymootd --config FILE --check'"));
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "--start needs a check too" KM_REMEDY
+                                           "add --check 'keymootd --config FILE --check'"));
 }
 
 /* Exits unless the client is a workload, because only a workload may log in without a PIN. This
@@ -171,9 +171,10 @@ static void choose_application(struct drill_options *opt)
     if (opt->load.pin_file)
         pin_hide(opt->load.pin_file);
     if (has_both || !opt->load.conf || !opt->load.token)
-        cli_exit(KM_LOG_FAILURE(CLI_USAGE,
-                                "the load needs an application; give either a --client-context "
-                                "that has a token, or --client-config and --token"));
+        cli_exit(KM_LOG_FAILURE(
+            CLI_USAGE,
+            "the load needs an application" KM_REMEDY
+            "give either a --client-context that has a token, or --client-config and --token"));
     if (!opt->load.pin_file)
         require_workload(opt->load.conf);
 }
@@ -183,9 +184,10 @@ static void check_target_option(const char *fault, const char *option, const cha
                                 bool is_needed)
 {
     if (is_needed && !value)
-        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "%s needs a target; add %s", fault, option));
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "%s needs a target" KM_REMEDY "add %s", fault, option));
     if (!is_needed && value)
-        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "%s does not take %s; leave it out", fault, option));
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "%s does not take %s" KM_REMEDY "leave it out", fault,
+                                option));
 }
 
 /* Exits unless the options suit `drill`. */
@@ -198,9 +200,11 @@ static void check_drill(const struct drill *drill, const struct drill_options *o
     check_target_option(drill->name, "--zone", opt->zone, needs_zone);
 
     if (drill->target == TARGET_CERTIFICATE && !opt->ca_dir)
-        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "%s needs the CA; add --ca-dir", drill->name));
+        cli_exit(
+            KM_LOG_FAILURE(CLI_USAGE, "%s needs the CA" KM_REMEDY "add --ca-dir", drill->name));
     if (opt->from || opt->skip.n > 0)
-        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "--from and --skip are only for all; leave them out"));
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE,
+                                "--from and --skip are only for all" KM_REMEDY "leave them out"));
 }
 
 const struct drill *drill_parse_run(struct drill_options *ret)
@@ -217,7 +221,8 @@ const struct drill *drill_parse_run(struct drill_options *ret)
         check_target_option(DRILL_ALL, "--server", ret->server, false /* is_needed */);
         check_target_option(DRILL_ALL, "--zone", ret->zone, false /* is_needed */);
     } else {
-        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "there is no fault '%s'; see `keymoot drill run --help`",
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE,
+                                "there is no fault '%s'" KM_REMEDY "see `keymoot drill run --help`",
                                 ret->fault));
     }
 

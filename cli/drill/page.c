@@ -383,7 +383,8 @@ bool drill_may_write_page(const char *path)
     KM_CLEANUP(km_fclosep) FILE *in = fopen(path, "r");
     if (!in || !fgets(start, sizeof(start), in) || strcmp(start, PAGE_START) != 0)
         return KM_LOG_FAILURE(
-            false, "%s exists and is not an earlier report; give --html another name", path);
+            false, "%s exists and is not an earlier report" KM_REMEDY "give --html another name",
+            path);
     return true;
 }
 

@@ -75,14 +75,14 @@ const char *drill_explain(const struct drill_result *result, char ret[DRILL_TEXT
 
         if (objective->is_met)
             continue;
-        km_error_set(&text, "%s%s%s: %s", text.reason, text.reason[0] != '\0' ? "; " : "",
+        km_error_set(&text, "%s%s%s: %s", text.cause, text.cause[0] != '\0' ? "; " : "",
                      objective->name, objective->measured);
         if (objective->limit[0] != '\0')
-            km_error_set(&text, "%s (limit: %s)", text.reason, objective->limit);
+            km_error_set(&text, "%s (limit: %s)", text.cause, objective->limit);
     }
 
     snprintf(ret, DRILL_TEXT_SIZE, "%.*s", DRILL_TEXT_SIZE - 1,
-             text.reason[0] != '\0' ? text.reason : "all objectives met");
+             text.cause[0] != '\0' ? text.cause : "all objectives met");
     km_sanitize_text(ret);
     return ret;
 }

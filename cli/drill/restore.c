@@ -232,8 +232,8 @@ static json_int_t count_newer_keys(const struct rehearsal *rehearsal, struct dri
         return -1;
     if (strcmp(reply->cluster_status->cluster, rehearsal->cluster) != 0)
         return KM_LOG_FAILURE(-1,
-                              "drill: this is a backup of cluster %s, not of %s; add --offline, or "
-                              "the --context of its cluster",
+                              "drill: this is a backup of cluster %s, not of %s" KM_REMEDY
+                              "add --offline, or the --context of its cluster",
                               rehearsal->cluster, reply->cluster_status->cluster);
 
     qsort(ids, n_ids, ID_LEN, by_id);
@@ -320,8 +320,8 @@ void drill_run_restore(const struct drill_options *options, struct drill_result 
         report_restore(&rehearsal, ret);
         report_loss(options, &rehearsal, ret);
     } else {
-        const char *reason =
-            rehearsal.error.reason[0] != '\0' ? rehearsal.error.reason : "keymoot-admin failed";
+        const char *reason = rehearsal.error.cause[0] != '\0' ? km_error_flatten(&rehearsal.error)
+                                                              : "keymoot-admin failed";
 
         drill_add_objective(ret, "restore", "The backup restores", false, "", "%s",
                             drill_interrupts ? "interrupted" : reason);

@@ -35,7 +35,8 @@ enum cli_exit drill_check_status(const Kmw__ClusterStatusReply *status)
                 server->id);
         if (!server->is_up)
             return KM_LOG_FAILURE(CLI_REFUSED,
-                                  "drill: server %s is down already; a drill needs all servers up",
+                                  "drill: server %s is down already" KM_REMEDY
+                                  "a drill needs all servers up",
                                   server->name);
     }
 
@@ -147,8 +148,8 @@ static enum km_err check_isolation(const struct drill_fault *fault, const Kmw__S
 
     if (is_this_machine(host))
         return km_fail(error, KM_ERR_DENIED,
-                       "server %s is on this machine, so the drill would isolate itself; run it "
-                       "from another machine",
+                       "server %s is on this machine, so the drill would isolate itself" KM_REMEDY
+                       "run it from another machine",
                        target->name);
     return KM_OK;
 }
@@ -205,11 +206,11 @@ enum km_err drill_choose_targets(struct drill_fault *fault, const char *name,
 
     if (fault->n_targets == 0)
         return km_fail(error, KM_ERR_DENIED,
-                       "no such server or zone; see `keymoot cluster status`");
+                       "no such server or zone" KM_REMEDY "see `keymoot cluster status`");
     if (kind != TARGET_MAJORITY && n_left < quorum)
         return km_fail(error, KM_ERR_DENIED,
-                       "only %zu of %zu voters would be left, which is not a quorum; use "
-                       "lose-quorum to test an outage",
+                       "only %zu of %zu voters would be left, which is not a quorum" KM_REMEDY
+                       "use lose-quorum to test an outage",
                        n_left, n_voters);
     if (kind == TARGET_HSM)
         return check_hsm_target(fault, error);

@@ -153,8 +153,8 @@ static enum cli_exit find_key(struct drill_load *load, CK_SESSION_HANDLE session
     }
 
     return KM_LOG_FAILURE(CLI_FAILED,
-                          "drill: the token has no ECDSA or RSA key with which the policy "
-                          "lets the load sign; see `keymoot key create --help`");
+                          "drill: the token has no ECDSA or RSA key with which the policy lets the "
+                          "load sign" KM_REMEDY "see `keymoot key create --help`");
 }
 
 /* Tries each access before the fault: a later refusal would count as an outage or a loss. */
@@ -184,7 +184,8 @@ static enum cli_exit create_object(struct drill_load *load, CK_SESSION_HANDLE se
 
     load->p11->C_DestroyObject(session, load->object);
     return KM_LOG_FAILURE(
-        CLI_FAILED, "drill: the load cannot use its data object (CKR 0x%lx); " POLICY_REMEDY, rv);
+        CLI_FAILED,
+        "drill: the load cannot use its data object (CKR 0x%lx)" KM_REMEDY POLICY_REMEDY, rv);
 }
 
 static enum cli_exit prepare(struct drill_load *load, const struct drill_load_options *options)
@@ -196,9 +197,9 @@ static enum cli_exit prepare(struct drill_load *load, const struct drill_load_op
         return cli_fail_in(CLI_FAILED, &error, "drill: --module");
 
     if (!load_slot(load->p11, options->token, &load->slot))
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "drill: the load's identity sees no token '%s'; " POLICY_REMEDY,
-                              options->token);
+        return KM_LOG_FAILURE(
+            CLI_FAILED, "drill: the load's identity sees no token '%s'" KM_REMEDY POLICY_REMEDY,
+            options->token);
 
     load->n = options->threads + 1;
     for (unsigned i = 0; i < load->n; i++) {
@@ -259,7 +260,9 @@ unsigned long drill_load_stop(struct drill_load *load)
     CK_RV rv = load->p11->C_GetAttributeValue(session, load->object, &t, 1);
     if (rv != CKR_OK)
         km_log(KM_LOG_ERROR,
-               "drill: cannot read the data object (CKR 0x%lx); its changes count as lost", rv);
+               "drill: cannot read the data object (CKR 0x%lx)" KM_REMEDY
+               "its changes count as lost",
+               rv);
 
     if (load->p11->C_DestroyObject(session, load->object) != CKR_OK)
         km_log(KM_LOG_WARN, "drill: the data object '" LABEL "' stays in the token");

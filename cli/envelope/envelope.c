@@ -42,7 +42,7 @@ static enum cli_exit run(const char *verb, process_fn process, const struct argu
         code = CLI_FAILED;
 
     envelope_io_close(&io);
-    if (code != CLI_OK && error.reason[0] != '\0')
+    if (code != CLI_OK && error.cause[0] != '\0')
         cli_fail_in(code, &error, "cannot %s %s", verb, io.input_name);
     return code;
 }

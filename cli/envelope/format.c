@@ -84,7 +84,8 @@ enum km_err envelope_create(bool has_aad, struct envelope_header *ret_header,
 static enum km_err fail_unknown(const char *field, unsigned value, struct km_error *error)
 {
     return km_fail(error, KM_ERR_VERSION,
-                   "it has the unknown %s %u; it is damaged or needs a newer release of keymoot",
+                   "it has the unknown %s %u" KM_REMEDY
+                   "it is damaged or needs a newer release of keymoot",
                    field, value);
 }
 
@@ -115,13 +116,14 @@ enum km_err envelope_read_header(int fd, struct envelope_header *ret, struct km_
     if (len > (ssize_t)sizeof(header.magic) && header.format != FORMAT)
         return fail_unknown("format", header.format, error);
     if (len != sizeof(header))
-        return km_fail(error, KM_ERR_CORRUPT, "its header is truncated; use another copy");
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "its header is truncated" KM_REMEDY "use another copy");
     if (header.algorithm != ALGORITHM)
         return fail_unknown("algorithm", header.algorithm, error);
 
     /* In a request, version 0 would leave the choice to the server. */
     if (header.has_aad > 1 || envelope_get_key(&header).version == 0)
-        return km_fail(error, KM_ERR_CORRUPT, "its header is damaged; use another copy");
+        return km_fail(error, KM_ERR_CORRUPT, "its header is damaged" KM_REMEDY "use another copy");
 
     *ret = header;
     return KM_OK;
@@ -274,7 +276,7 @@ static enum km_err read_ciphertext(void *job, struct pipeline_chunk *base, struc
     if (len < 0)
         return KM_ERR_IO;
     if ((size_t)len < OVERHEAD)
-        return km_fail(error, KM_ERR_CORRUPT, "it is truncated; use another copy");
+        return km_fail(error, KM_ERR_CORRUPT, "it is truncated" KM_REMEDY "use another copy");
 
     chunk->plaintext_len = (size_t)len - OVERHEAD;
     return KM_OK;
@@ -285,7 +287,8 @@ static enum km_err fail_modified(const struct chunk *chunk, struct km_error *err
     uint64_t offset =
         sizeof(struct envelope_header) + chunk->base.number * sizeof(chunk->ciphertext);
 
-    return km_fail(error, KM_ERR_CORRUPT, "it is %s after byte %" PRIu64 "; use another copy",
+    return km_fail(error, KM_ERR_CORRUPT,
+                   "it is %s after byte %" PRIu64 KM_REMEDY "use another copy",
                    chunk->base.is_last ? "truncated, extended or modified" : "modified", offset);
 }
 

@@ -66,7 +66,8 @@ static enum cli_exit open_input(struct envelope_io *io)
     if (io->input_fd < 0)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot read %s: %s", path, strerror(errno));
     if (io->options->reads_ciphertext && isatty(io->input_fd))
-        return KM_LOG_FAILURE(CLI_USAGE, "cannot read encrypted data from a terminal; name a file");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "cannot read encrypted data from a terminal" KM_REMEDY "name a file");
     return CLI_OK;
 }
 
@@ -108,11 +109,13 @@ enum cli_exit envelope_io_open(struct envelope_io *io, const struct envelope_io_
     if (!is_standard_stream(options->output))
         return open_draft(io);
     if (is_standard_output(io->input_fd))
-        return KM_LOG_FAILURE(CLI_USAGE, "%s is also standard output; write to another file",
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "%s is also standard output" KM_REMEDY "write to another file",
                               io->input_name);
     if (options->writes_ciphertext && isatty(STDOUT_FILENO))
         return KM_LOG_FAILURE(CLI_USAGE,
-                              "refusing to write encrypted data to a terminal; %s standard output",
+                              "refusing to write encrypted data to a terminal" KM_REMEDY
+                              "%s standard output",
                               options->reads_ciphertext ? "redirect" : "add --out, or redirect");
     return CLI_OK;
 }
@@ -163,7 +166,8 @@ static enum km_err lock_header(int fd, short type, struct km_error *error)
 
     alarm(0);
     if (cause == EINTR)
-        return km_fail(error, KM_ERR_TIMEOUT, "another process keeps it locked; see lslocks(8)");
+        return km_fail(error, KM_ERR_TIMEOUT,
+                       "another process keeps it locked" KM_REMEDY "see lslocks(8)");
     if (cause != 0 && type == F_WRLCK)
         return km_fail(error, KM_ERR_IO, "cannot lock it: %s", strerror(cause));
     return KM_OK;

@@ -25,8 +25,8 @@ enum cli_exit envelope_open_token(const char *label, const char *pin_file, struc
     KM_TRY(login_open(label, pin_file, ret));
     if (!login_is_client(*ret))
         return KM_LOG_FAILURE(CLI_DENIED,
-                              "only clients can use keys; use --context or --config with a "
-                              "certificate of the role client");
+                              "only clients can use keys" KM_REMEDY
+                              "use --context or --config with a certificate of the role client");
     return CLI_OK;
 }
 
@@ -40,16 +40,17 @@ static void explain_missing_key(const struct login *login, const struct envelope
 
     if (key->cluster[0] != '\0' && strcmp(key->cluster, login_get_cluster(login)) != 0) {
         km_error_set(error,
-                     "it needs key '%s' of cluster %s; use that cluster's --context, or --key if "
-                     "the key was imported here",
+                     "it needs key '%s' of cluster %s" KM_REMEDY
+                     "use that cluster's --context, or --key if the key was imported here",
                      key->label, key->cluster);
         return;
     }
 
-    km_error_set(error,
-                 "version %u of key '%s' is not in token '%s'; it was destroyed or lost in a "
-                 "restore, or the policy hides it; see `keymoot key list`",
-                 key->version, key->label, key->token);
+    km_error_set(
+        error,
+        "version %u of key '%s' is not in token '%s'" KM_REMEDY
+        "it was destroyed or lost in a restore, or the policy hides it; see `keymoot key list`",
+        key->version, key->label, key->token);
 }
 
 static Kmw__Key reference_to(const struct envelope_key *key)
@@ -109,7 +110,7 @@ enum cli_exit envelope_find_key(struct login *login, const char *label, struct e
     if (error->rv == CKR_OBJECT_HANDLE_INVALID)
         km_error_set(error,
                      "token '%s' has no AES key '%s', or the policy hides it, or it lacks "
-                     "CKA_PRIVATE; see `keymoot key list`",
+                     "CKA_PRIVATE" KM_REMEDY "see `keymoot key list`",
                      login_get_token(login), label);
     if (code != CLI_OK)
         return code;
@@ -117,8 +118,8 @@ enum cli_exit envelope_find_key(struct login *login, const char *label, struct e
     struct envelope_key key = {.version = object->key_version};
     if (!km_attr_bool(object->attrs, object->n_attrs, CKA_DECRYPT, false /* absent */))
         return CALL_FAILURE(CLI_REFUSED, error,
-                            "key '%s' cannot decrypt (CKA_DECRYPT is false); use a key from "
-                            "`keymoot key create --usage encrypt`",
+                            "key '%s' cannot decrypt (CKA_DECRYPT is false)" KM_REMEDY
+                            "use a key from `keymoot key create --usage encrypt`",
                             label);
     if (object->series.len != sizeof(key.series))
         return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
@@ -183,7 +184,7 @@ static void explain_failed_use(const struct login *login, const struct envelope_
                                struct km_error *error)
 {
     if (!login_is_unavailable(error))
-        km_error_set(error, "version %u of key '%s': %s", key->version, key->label, error->reason);
+        km_error_amend(error, "version %u of key '%s': %s", key->version, key->label, error->cause);
     explain_missing_key(login, key, error);
 }
 
@@ -204,7 +205,7 @@ enum cli_exit envelope_wrap(struct login *login, const struct envelope_key *key,
 
     explain_failed_use(login, key, error);
     if (error->rv == CKR_KEY_TYPE_INCONSISTENT || error->rv == CKR_MECHANISM_INVALID)
-        km_error_set(error, "%s; use an AES key that allows CKM_AES_GCM", error->reason);
+        km_error_advise(error, "use an AES key that allows CKM_AES_GCM");
     return code;
 }
 
@@ -212,9 +213,11 @@ static enum cli_exit check_aad(const struct envelope_header *header, const char 
                                struct km_error *error)
 {
     if (header->has_aad && !aad)
-        km_error_set(error, "it was encrypted with associated data; add --associated-data");
+        km_error_set(error,
+                     "it was encrypted with associated data" KM_REMEDY "add --associated-data");
     else if (!header->has_aad && aad)
-        km_error_set(error, "it was encrypted without associated data; omit --associated-data");
+        km_error_set(error,
+                     "it was encrypted without associated data" KM_REMEDY "omit --associated-data");
     else
         return CLI_OK;
 
@@ -228,7 +231,7 @@ static const char *explain_wrong_tag(const struct envelope_header *header,
         return "it needs another key with the same label as --key";
     if (header->has_aad)
         return "--associated-data is wrong, or the header was modified";
-    return "its header was modified; use another copy";
+    return "its header was modified" KM_REMEDY "use another copy";
 }
 
 enum cli_exit envelope_unwrap(struct login *login, const struct envelope_key *key, const char *aad,

@@ -79,10 +79,10 @@ static enum cli_exit choose_keys(const struct rewrap *rewrap, int fd, struct mov
     if (move->new_key.is_current)
         return CLI_OK;
 
-    return CALL_FAILURE(
-        CLI_REFUSED, error,
-        "the current version of key '%s' was destroyed; name another key with --to-key",
-        move->new_key.label);
+    return CALL_FAILURE(CLI_REFUSED, error,
+                        "the current version of key '%s' was destroyed" KM_REMEDY
+                        "name another key with --to-key",
+                        move->new_key.label);
 }
 
 /* Chooses the keys and unwraps the data key, which authenticates the header. */
@@ -94,8 +94,8 @@ static enum cli_exit plan(const struct rewrap *rewrap, int fd, struct move *move
     /* A success would suggest that the file no longer needs the version that is being replaced. */
     if (move->new_key.successor > 0 && !rewrap->to.key_label && !rewrap->is_forced)
         return CALL_FAILURE(CLI_REFUSED, error,
-                            "version %u of key '%s' is not backed up yet; repeat this after "
-                            "`keymoot backup create`",
+                            "version %u of key '%s' is not backed up yet" KM_REMEDY
+                            "repeat this after `keymoot backup create`",
                             move->new_key.successor, move->new_key.label);
 
     return envelope_unwrap(move->old_login, &move->old_key, rewrap->aad, &move->old_header,
@@ -245,16 +245,17 @@ static enum cli_exit rewrap_file(const struct rewrap *rewrap, const char *path,
     struct stat st;
 
     if (fd < 0 && errno == ELOOP)
-        return CALL_FAILURE(
-            CLI_FAILED, error,
-            "cannot open it for writing: it is a symbolic link; name the file itself");
+        return CALL_FAILURE(CLI_FAILED, error,
+                            "cannot open it for writing: it is a symbolic link" KM_REMEDY
+                            "name the file itself");
     if (fd < 0)
         return CALL_FAILURE(CLI_FAILED, error, "cannot open it for writing: %s", strerror(errno));
 
     if (fstat(fd, &st) == 0 && S_ISREG(st.st_mode))
         return rewrap_open_file(rewrap, path, fd, error);
 
-    return CALL_FAILURE(CLI_FAILED, error, "it is not a regular file; pass it as standard input");
+    return CALL_FAILURE(CLI_FAILED, error,
+                        "it is not a regular file" KM_REMEDY "pass it as standard input");
 }
 
 /* Continues after a file that fails, unless the cluster or the login is the cause. */
@@ -294,7 +295,7 @@ static bool has_two_tokens(const struct rewrap *rewrap)
 
 static enum cli_exit fail_usage(const char *problem)
 {
-    return KM_LOG_FAILURE(CLI_USAGE, "%s; see `keymoot rewrap --help`", problem);
+    return KM_LOG_FAILURE(CLI_USAGE, "%s" KM_REMEDY "see `keymoot rewrap --help`", problem);
 }
 
 static enum cli_exit check_usage(const struct rewrap *rewrap, const struct km_option_list *paths)

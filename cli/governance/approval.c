@@ -66,7 +66,8 @@ static enum cli_exit complete_id(const char *text, size_t n_digits, uint64_t *id
 
     if (n != 1)
         return KM_LOG_FAILURE(n == 0 ? CLI_NOT_FOUND : CLI_REFUSED,
-                              "%s approval's id begins with %s; see `keymoot approval list --all`",
+                              "%s approval's id begins with %s" KM_REMEDY
+                              "see `keymoot approval list --all`",
                               n == 0 ? "no" : "more than one", text);
     return CLI_OK;
 }
@@ -88,8 +89,8 @@ static enum cli_exit parse_id(const char *help, const char *example, uint64_t *r
 
     if (text[n_digits] != '\0' || n_digits < ID_DIGITS_MIN || n_digits > ID_DIGITS || *ret == 0)
         return KM_LOG_FAILURE(CLI_USAGE,
-                              "'%s' is not an approval's id; give 6 to 16 hexadecimal digits from "
-                              "`keymoot approval list`",
+                              "'%s' is not an approval's id" KM_REMEDY
+                              "give 6 to 16 hexadecimal digits from `keymoot approval list`",
                               text);
 
     return n_digits < ID_DIGITS ? complete_id(text, n_digits, ret) : CLI_OK;
@@ -281,9 +282,9 @@ enum cli_exit cli_approval_list(void)
 
 enum cli_exit cli_approval_show(void)
 {
-    const char *help =
-        "The server writes the description; a policy change is shown as a diff. Labels and lines "
-        "that begin with \"the requester states\" are not verified.";
+    const char *help = "The server writes the description" KM_REMEDY
+                       "a policy change is shown as a diff. Labels and lines that begin with \"the "
+                       "requester states\" are not verified.";
     uint64_t id = 0;
 
     KM_TRY(parse_id(help, "5f0c2a91d3e8b746", &id));
@@ -338,8 +339,8 @@ enum cli_exit cli_approval_reject(void)
     print_json(approval);
     if (strcmp(approval->state, "used") == 0)
         return KM_LOG_FAILURE(CLI_REFUSED,
-                              "approval " ID_FORMAT " was already used; it now allows no retries, "
-                              "but the change has probably been made",
+                              "approval " ID_FORMAT " was already used" KM_REMEDY
+                              "it now allows no retries, but the change has probably been made",
                               id);
 
     printf("approval " ID_FORMAT " is rejected\n", id);

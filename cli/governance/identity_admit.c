@@ -59,16 +59,16 @@ enum cli_exit identity_admit(const struct admission *admission)
     struct kmip_client client;
 
     if (!admission->certificate_file || !admission->token)
-        return KM_LOG_FAILURE(CLI_USAGE, "a KMIP client needs --token and --certificate; `keymoot "
-                                         "kmip issue` writes its client.crt");
+        return KM_LOG_FAILURE(CLI_USAGE, "a KMIP client needs --token and --certificate" KM_REMEDY
+                                         "`keymoot kmip issue` writes its client.crt");
     if (pki_read_certs(admission->certificate_file, &chain, &error) != KM_OK)
         return cli_fail(CLI_FAILED, &error);
 
     const X509 *cert = sk_X509_value(chain, 0);
     if (!kmip_client_of(cert, &client) || strcmp(client.name, name) != 0)
         return KM_LOG_FAILURE(CLI_USAGE,
-                              "%s is not a certificate of '%s'; give the client.crt from `keymoot "
-                              "kmip issue %s`",
+                              "%s is not a certificate of '%s'" KM_REMEDY
+                              "give the client.crt from `keymoot kmip issue %s`",
                               admission->certificate_file, name, name);
 
     body.client = &client.message;

@@ -50,15 +50,17 @@ static enum cli_exit create_token(const struct invite_options *opt)
 
     /* This may be the PIN of a destroyed token, or of a cluster with the same name. */
     if (km_file_exists(opt->new_pin_file))
-        return KM_LOG_FAILURE(
-            CLI_FAILED, "%s exists, but the token does not; move it away, and repeat this command",
-            opt->new_pin_file);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s exists, but the token does not" KM_REMEDY
+                              "move it away, and repeat this command",
+                              opt->new_pin_file);
 
     /* add_token and a repeated command read the PIN again, and would find a pipe empty. */
     struct stat st;
     if (stat(opt->pin_file, &st) == 0 && !S_ISREG(st.st_mode))
-        return KM_LOG_FAILURE(CLI_USAGE, "--create-token cannot read the PIN from a pipe or "
-                                         "device; give --pin-file a file or env:VARIABLE");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--create-token cannot read the PIN from a pipe or device" KM_REMEDY
+                              "give --pin-file a file or env:VARIABLE");
 
     KM_TRY(cli_disable_core_dumps());
     KM_TRY(pin_obtain("user PIN", opt->pin_file, true /* generates */, stderr, &token.user_pin));
@@ -75,9 +77,8 @@ static enum cli_exit provide_token(const struct invite_options *opt,
 
     /* Find this mistake before any PIN file is written. */
     if (!cluster_has_role(draft->client, KM_ROLE_OFFICER))
-        return KM_LOG_FAILURE(
-            CLI_DENIED,
-            "only an officer can invite; use --context with one from `keymoot context list`");
+        return KM_LOG_FAILURE(CLI_DENIED, "only an officer can invite" KM_REMEDY
+                                          "use --context with one from `keymoot context list`");
 
     enum cli_exit code =
         cli_status_of(call_find_token(draft->client, opt->token, &reply, &token, &error));
@@ -93,8 +94,8 @@ static enum cli_exit provide_token(const struct invite_options *opt,
     bool is_unfinished = strcmp(token->owner, opt->who) == 0 && km_file_exists(draft->pending);
     if (!is_unfinished || !cli_is_own_file(opt->pin_file))
         return KM_LOG_FAILURE(CLI_CONFLICT,
-                              "token '%s' exists already; choose another label, or replace "
-                              "--create-token with --pin-file",
+                              "token '%s' exists already" KM_REMEDY
+                              "choose another label, or replace --create-token with --pin-file",
                               opt->token);
     return CLI_OK;
 }
@@ -245,8 +246,8 @@ static enum cli_exit admit(const struct invite_options *opt, struct admission *a
     if (opt->pin_file || opt->creates_token || opt->out || opt->days != 0 || opt->is_forced ||
         opt->valid_ms != INVITATION_VALID_DEFAULT_MS)
         return KM_LOG_FAILURE(CLI_USAGE,
-                              "a KMIP client gets no invitation file; give only --token, "
-                              "--certificate, --namespace and --replace");
+                              "a KMIP client gets no invitation file" KM_REMEDY
+                              "give only --token, --certificate, --namespace and --replace");
 
     admission->who = opt->who;
     admission->token = opt->token;
@@ -301,24 +302,27 @@ enum cli_exit cli_identity_invite(void)
     if (!opt.token && (opt.pin_file || opt.creates_token))
         return KM_LOG_FAILURE(CLI_USAGE, "--pin-file and --create-token need --token");
     if (opt.token && (opt.token[0] == '-' || !km_invitation_is_label_valid(opt.token)))
-        return KM_LOG_FAILURE(CLI_USAGE, "--token names a file here; give at most 32 printable "
-                                         "bytes, without a slash or a leading hyphen");
+        return KM_LOG_FAILURE(
+            CLI_USAGE, "--token names a file here" KM_REMEDY
+                       "give at most 32 printable bytes, without a slash or a leading hyphen");
 
     if (opt.pin_file && fnmatch("*so-pin", opt.pin_file, 0) == 0)
-        return KM_LOG_FAILURE(
-            CLI_USAGE, "%s is named like an SO PIN, which can erase the token; give the user PIN",
-            opt.pin_file);
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "%s is named like an SO PIN, which can erase the token" KM_REMEDY
+                              "give the user PIN",
+                              opt.pin_file);
 
     /* A repeated command reads the PIN files again, so nobody else may be able to supply them. */
     if (opt.creates_token && !cli_is_own_file(".") && !cli_is_file_of_sudo_user("."))
-        return KM_LOG_FAILURE(CLI_FAILED, "another user could replace the PIN files in this "
-                                          "directory; change to one of your own");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "another user could replace the PIN files in this directory" KM_REMEDY
+                              "change to one of your own");
 
     if (identity.role != KM_ROLE_CLIENT)
         return KM_LOG_FAILURE(CLI_USAGE,
-                              "only clients can be invited; administrators get their certificates "
-                              "from the offline CA (`keymoot pki issue`), and servers from "
-                              "`keymoot cluster invite`");
+                              "only clients can be invited" KM_REMEDY
+                              "administrators get their certificates from the offline CA (`keymoot "
+                              "pki issue`), and servers from `keymoot cluster invite`");
 
     km_result_set("identity=%s", opt.who);
     if (accept_existing(&opt, identity.name))

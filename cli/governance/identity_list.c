@@ -241,7 +241,8 @@ enum cli_exit cli_identity_list(void)
     KM_TRY(identity_print(only, cli_options.is_json, &n));
     if (n == 0 && only)
         return KM_LOG_FAILURE(CLI_NOT_FOUND,
-                              "the cluster has not seen %s; see `keymoot identity list`", only);
+                              "the cluster has not seen %s" KM_REMEDY "see `keymoot identity list`",
+                              only);
     if (n == 0 && !cli_options.is_json)
         puts("the cluster has not seen any identity");
 

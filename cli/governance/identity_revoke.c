@@ -27,15 +27,16 @@ static enum cli_exit revoke_server(const struct revoke_options *opt, const char 
     const struct cluster_selector selector = {.name = name};
 
     if (opt->key)
-        return KM_LOG_FAILURE(CLI_USAGE,
-                              "a server is revoked with all its keys; omit --fingerprint");
+        return KM_LOG_FAILURE(CLI_USAGE, "a server is revoked with all its keys" KM_REMEDY
+                                         "omit --fingerprint");
 
     unsigned timeout_s = cluster_connect_for_reconfigure(cli_options.timeout_s);
     if (!cluster_has_role(cluster_connect(), KM_ROLE_OPERATOR))
-        return KM_LOG_FAILURE(CLI_DENIED,
-                              "revoking %s removes it from the cluster, which an operator does; "
-                              "repeat this command with an operator's --config",
-                              opt->who);
+        return KM_LOG_FAILURE(
+            CLI_DENIED,
+            "revoking %s removes it from the cluster, which an operator does" KM_REMEDY
+            "repeat this command with an operator's --config",
+            opt->who);
 
     /* A compromised server must not be able to delay its removal. */
     return cluster_confirm_and_remove(&selector, timeout_s, true /* allows_unusable_keys */);
@@ -93,8 +94,8 @@ static enum cli_exit send_change(Kmw__IdentityRevoke *body, const char *state)
     if (code == CLI_OK)
         km_result_set("changed=%d", !reply->is_unchanged);
     if (code == CLI_UNREACHABLE)
-        km_log(KM_LOG_ERROR, "%s may not be %s on all servers; repeat this command", body->who,
-               state);
+        km_log(KM_LOG_ERROR, "%s may not be %s on all servers" KM_REMEDY "repeat this command",
+               body->who, state);
     return code;
 }
 
@@ -116,7 +117,8 @@ static enum cli_exit complete_fingerprint(const char *who, const char *start,
     if (n == 1)
         return CLI_OK;
     return KM_LOG_FAILURE(n == 0 ? CLI_NOT_FOUND : CLI_REFUSED,
-                          "%s has %s key that begins with %s; see `keymoot identity list --json`",
+                          "%s has %s key that begins with %s" KM_REMEDY
+                          "see `keymoot identity list --json`",
                           who, n == 0 ? "no" : "more than one", start);
 }
 

@@ -120,8 +120,9 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
 
     if (change->replaces != POLICY_IN_FORCE && change->replaces != version)
         return KM_LOG_FAILURE(CLI_CONFLICT,
-                              "version %" PRIu64 " of the policy is in force, not version %u; see "
-                              "what has changed with --dry-run instead of --replaces",
+                              "version %" PRIu64
+                              " of the policy is in force, not version %u" KM_REMEDY
+                              "see what has changed with --dry-run instead of --replaces",
                               version, change->replaces);
 
     snprintf(old_name, sizeof(old_name), "version %" PRIu64 " (in force)", version);

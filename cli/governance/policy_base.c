@@ -114,9 +114,10 @@ enum cli_exit policy_check_base(const char *path, struct km_policy_change change
     if (!print_phrases(change, "This policy would undo earlier changes:"))
         return CLI_OK;
 
-    return KM_LOG_FAILURE(CLI_CONFLICT,
-                          "%s is not based on version %" PRIu64 ", which is in force; make your "
-                          "change again in the output of `keymoot policy show`, or add --replaces "
-                          "%" PRIu64 " if you mean to undo these changes",
-                          path, version, version);
+    return KM_LOG_FAILURE(
+        CLI_CONFLICT,
+        "%s is not based on version %" PRIu64 ", which is in force" KM_REMEDY
+        "make your change again in the output of `keymoot policy show`, or add --replaces %" PRIu64
+        " if you mean to undo these changes",
+        path, version, version);
 }

@@ -12,19 +12,19 @@
 #include "common/wire/message.h"
 
 /* A km_finding_fn. `name` points to the name of the text. */
-static void print_finding(void *name, const char *message)
+static void print_finding(void *name, const struct km_error *finding)
 {
-    km_print_hanging(stderr, 2, "%s:%s\n", *(const char **)name, message);
+    km_print_hanging(stderr, 2, "%s:%s\n", *(const char **)name, KM_ERROR_TEXT(finding));
 }
 
 /* A km_finding_fn like print_finding, which also records the error for --json. */
-static void print_error(void *name, const char *message)
+static void print_error(void *name, const struct km_error *finding)
 {
-    char text[PATH_MAX + KM_ERROR_REASON_MAX];
+    char text[PATH_MAX + KM_ERROR_TEXT_MAX];
 
-    snprintf(text, sizeof(text), "%s:%s", *(const char **)name, message);
-    km_result_set_error(text, NULL /* remedy */, NULL /* request */);
-    print_finding(name, message);
+    snprintf(text, sizeof(text), "%s:%s", *(const char **)name, KM_ERROR_TEXT(finding));
+    km_result_set_error(text, km_error_remedy(finding), NULL /* request */);
+    print_finding(name, finding);
 }
 
 enum cli_exit policy_file_read(const char *path, uint8_t **ret, size_t *ret_len)
@@ -48,7 +48,7 @@ enum cli_exit policy_parse(const char *name, const uint8_t *text, size_t len,
     if (km_policy_parse((const char *)text, len, ret, &error) == KM_OK)
         return CLI_OK;
 
-    print_error(&name, error.reason);
+    print_error(&name, &error);
     return CLI_CONF;
 }
 
@@ -59,7 +59,7 @@ enum cli_exit policy_load(const char *name, ProtobufCBinaryData text, struct km_
     if (km_policy_load((const char *)text.data, text.len, ret, &error) == KM_OK)
         return CLI_OK;
 
-    print_error(&name, error.reason);
+    print_error(&name, &error);
     return CLI_CONF;
 }
 
@@ -109,7 +109,7 @@ enum cli_exit policy_check_tokens(const char *name, const struct km_policy *poli
         return CLI_OK;
 
     km_near_match_fail(&match, "token", &error);
-    print_error(&name, error.reason);
+    print_error(&name, &error);
     return CLI_FAILED;
 }
 

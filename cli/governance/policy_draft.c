@@ -281,8 +281,8 @@ static enum cli_exit write_policy(struct draft *draft, const struct km_node *nod
                 continue;
             if (line[indent] != '-' || line[indent + 1] != ' ')
                 return KM_LOG_FAILURE(CLI_FAILED,
-                                      "cannot replace the rule %s; apply a policy in which each "
-                                      "rule starts a line with \"- \"",
+                                      "cannot replace the rule %s" KM_REMEDY
+                                      "apply a policy in which each rule starts a line with \"- \"",
                                       rule->id);
 
             fprintf(draft->out, "%*s# What clients did under the former rule %s:\n", indent, "",
@@ -324,9 +324,10 @@ static enum cli_exit print_draft(struct draft *draft, const struct usage *usage)
     cli_print_document("policy", km_bytes(text, len));
     KM_TRY(policy_check_text("draft", (uint8_t *)text, len));
     if (usage->gap)
-        return KM_LOG_FAILURE(
-            CLI_UNREACHABLE,
-            "the draft may lack rules, because %s; try it in report-only mode first", usage->gap);
+        return KM_LOG_FAILURE(CLI_UNREACHABLE,
+                              "the draft may lack rules, because %s" KM_REMEDY
+                              "try it in report-only mode first",
+                              usage->gap);
     return CLI_OK;
 }
 

@@ -73,7 +73,8 @@ static enum cli_exit look_up_key(struct arguments *arguments)
     struct km_query *query = &arguments->query;
 
     if (query->class)
-        return KM_LOG_FAILURE(CLI_USAGE, "--key finds the key's class; leave out --class");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--key finds the key's class" KM_REMEDY "leave out --class");
 
     context_require_token();
     query->token = cli_options.token;
@@ -92,11 +93,12 @@ static enum cli_exit complete_query(struct arguments *arguments)
         return KM_LOG_FAILURE(
             CLI_USAGE, "invalid caller '%s': expected ROLE/NAME, such as client/web-1", query->who);
     if (role == KM_ROLE_SERVER)
-        return KM_LOG_FAILURE(CLI_USAGE,
-                              "servers are not subject to the rules; name another caller");
+        return KM_LOG_FAILURE(CLI_USAGE, "servers are not subject to the rules" KM_REMEDY
+                                         "name another caller");
     if (arguments->action && !km_parse_action(arguments->action, &query->action))
-        return KM_LOG_FAILURE(CLI_USAGE, "--action: expected one action, such as sign or "
-                                         "create-token; docs/reference/policy.md lists them");
+        return KM_LOG_FAILURE(
+            CLI_USAGE, "--action: expected one action, such as sign or create-token" KM_REMEDY
+                       "docs/reference/policy.md lists them");
 
     if (arguments->from && !km_parse_address(arguments->from, arguments->address))
         return KM_LOG_FAILURE(CLI_USAGE, "--source: expected one address, such as 192.0.2.7");

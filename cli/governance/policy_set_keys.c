@@ -28,7 +28,8 @@ static void report_flaw(size_t number, enum km_key_flaw flaw)
 {
     if (flaw == KM_KEY_IS_SECRET)
         cli_exit(KM_LOG_FAILURE(
-            CLI_CONF, "key %zu of the set is private or symmetric; use the public set", number));
+            CLI_CONF, "key %zu of the set is private or symmetric" KM_REMEDY "use the public set",
+            number));
 
     if (flaw == KM_KEY_IS_DUPLICATE)
         km_log(KM_LOG_WARN, "skipped key %zu of the set: an earlier key has its kid", number);
@@ -59,8 +60,8 @@ static json_t *require_json(const char *path)
     json_t *json = json_loadb((const char *)text.data, len, JSON_REJECT_DUPLICATES, &syntax);
     if (!json)
         cli_exit(KM_LOG_FAILURE(CLI_CONF,
-                                "%s:%d:%d: not valid JSON; expected the issuer's key set, of the "
-                                "form {\"keys\": [...]}",
+                                "%s:%d:%d: not valid JSON" KM_REMEDY
+                                "expected the issuer's key set, of the form {\"keys\": [...]}",
                                 name, syntax.line, syntax.column));
     return json;
 }
@@ -78,11 +79,11 @@ static json_t *require_keys(const char *path)
 
     /* A failed download must not remove all keys. */
     if (json_array_size(keys) == 0)
-        cli_exit(
-            KM_LOG_FAILURE(CLI_CONF,
-                           "cannot read signing keys from %s; expected the issuer's key set, "
-                           "of the form {\"keys\": [...]}, with a key that the policy supports",
-                           path ? path : "standard input"));
+        cli_exit(KM_LOG_FAILURE(CLI_CONF,
+                                "cannot read signing keys from %s" KM_REMEDY
+                                "expected the issuer's key set, of the form {\"keys\": [...]}, "
+                                "with a key that the policy supports",
+                                path ? path : "standard input"));
     return keys;
 }
 
@@ -96,14 +97,15 @@ static enum cli_exit find_keys(const char *path, ProtobufCBinaryData text, const
 
     km_arena_init(&arena);
     if (km_yaml_parse((const char *)text.data, text.len, &arena, &node, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s:%s", path, error.reason);
+        return KM_LOG_FAILURE(CLI_CONF, "%s:%s", path, KM_ERROR_TEXT(&error));
 
     for (size_t i = 0; node && names[i]; i++)
         node = node->kind == KM_NODE_MAPPING ? km_node_get(node, names[i]) : NULL;
     if (!node)
         return KM_LOG_FAILURE(CLI_CONF,
-                              "%s has no issuer %s with \"keys\"; check the name, or add the "
-                              "issuer with \"keys: []\", unless the servers fetch its keys_url",
+                              "%s has no issuer %s with \"keys\"" KM_REMEDY
+                              "check the name, or add the issuer with \"keys: []\", unless the "
+                              "servers fetch its keys_url",
                               path, issuer);
 
     *ret = node->key->position;
@@ -197,8 +199,8 @@ static enum cli_exit set_keys(const char *path, const char *issuer, const json_t
     struct lines lines = find_lines((const char *)old, position.line);
     if (lines.indent + 1 != position.column)
         return KM_LOG_FAILURE(CLI_CONF,
-                              "%s:%u: \"keys\" does not begin its line; write the issuer without "
-                              "braces, with one setting on each line",
+                              "%s:%u: \"keys\" does not begin its line" KM_REMEDY
+                              "write the issuer without braces, with one setting on each line",
                               path, position.line);
 
     KM_CLEANUP(km_freep) char *new = replace_lines((const char *)old, lines, keys);

@@ -56,14 +56,14 @@ static enum cli_exit explain_missing_key(const struct job *job)
         if (key && !certificate_find(job->chain, key))
             return KM_LOG_FAILURE(CLI_REFUSED,
                                   "%s is for this key, but has " CERTIFICATE_OTHER_ENCODING
-                                  ", so it would not follow the key's versions; request a "
-                                  "certificate with `keymoot key csr`",
+                                  ", so it would not follow the key's versions" KM_REMEDY
+                                  "request a certificate with `keymoot key csr`",
                                   job->file);
     }
 
     return KM_LOG_FAILURE(CLI_REFUSED,
                           "%s is for another key, or its key in token '%s' is destroyed or hidden "
-                          "by the policy; request a certificate with `keymoot key csr`",
+                          "by the policy" KM_REMEDY "request a certificate with `keymoot key csr`",
                           job->file, cli_options.token);
 }
 
@@ -79,12 +79,14 @@ static enum cli_exit find_version(struct job *job)
             continue;
         if (job->version)
             return KM_LOG_FAILURE(
-                CLI_REFUSED, "%s fits several keys; select one with --key or --object", job->file);
+                CLI_REFUSED, "%s fits several keys" KM_REMEDY "select one with --key or --object",
+                job->file);
         job->version = key;
     }
 
     if (job->keys.n == 0 && (job->selector.label || key_selects_version(&job->selector)))
-        return KM_LOG_FAILURE(CLI_NOT_FOUND, "token '%s' has no such key; %s", cli_options.token,
+        return KM_LOG_FAILURE(CLI_NOT_FOUND, "token '%s' has no such key" KM_REMEDY "%s",
+                              cli_options.token,
                               key_explain_no_match(&job->selector, cli_options.token));
     if (!job->version)
         return explain_missing_key(job);
@@ -92,16 +94,16 @@ static enum cli_exit find_version(struct job *job)
     const EVP_PKEY *public_key = X509_get0_pubkey(certificate_for(job, job->version));
     if (!public_key)
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "this build's OpenSSL lacks the key type of %s; see "
-                              "docs/reference/install.md",
+                              "this build's OpenSSL lacks the key type of %s" KM_REMEDY
+                              "see docs/reference/install.md",
                               job->file);
 
     /* They may be for different names, and the wrong one would replace the one in service. */
     if (certificate_count_valid(job->chain, public_key) > 1)
-        return KM_LOG_FAILURE(
-            CLI_FAILED,
-            "%s has several certificates for this key that are valid; remove all but one",
-            job->file);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s has several certificates for this key that are valid" KM_REMEDY
+                              "remove all but one",
+                              job->file);
 
     KM_TRY(certificate_chain_order(job->chain, public_key, false /* has_other_keys */, job->file));
     if (certificate_find(job->chain, job->version) != sk_X509_value(job->chain, 0))
@@ -116,15 +118,16 @@ static enum cli_exit check_version(const struct job *job)
     bool is_previous = !version->is_current && !version->is_prepared;
 
     if (is_previous && job->promotes)
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "%s is for the previous version %u; use the CA's latest answer, or "
-                              "go back with `keymoot key promote --version %u`",
-                              job->file, version->key_version, version->key_version);
+        return KM_LOG_FAILURE(
+            CLI_REFUSED,
+            "%s is for the previous version %u" KM_REMEDY
+            "use the CA's latest answer, or go back with `keymoot key promote --version %u`",
+            job->file, version->key_version, version->key_version);
     if (job->out && version->state != KMW__KEY_STATE__KEY_ACTIVE &&
         version->state != KMW__KEY_STATE__KEY_PRE_ACTIVATION)
         return KM_LOG_FAILURE(CLI_REFUSED,
-                              "%s is for version %u, which is %s; use the CA's latest answer, or "
-                              "omit --out",
+                              "%s is for version %u, which is %s" KM_REMEDY
+                              "use the CA's latest answer, or omit --out",
                               job->file, version->key_version, key_state_name(version->state));
 
     const char *remedy = NULL;
@@ -154,9 +157,10 @@ static enum cli_exit add_issuers(struct job *job)
 
     certificate_name_text(X509_get_issuer_name(own), issuer);
     if (sk_X509_num(job->replaced) > 1)
-        return KM_LOG_FAILURE(
-            CLI_FAILED, "%s would lose its chain; add the certificate of the issuer '%s' to %s",
-            job->out, issuer, job->file);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s would lose its chain" KM_REMEDY
+                              "add the certificate of the issuer '%s' to %s",
+                              job->out, issuer, job->file);
 
     km_log(KM_LOG_WARN, "%s lacks its issuer '%s'; unless that is a root, add it and import again",
            job->file, issuer);
@@ -175,14 +179,15 @@ static enum cli_exit check_dates(const struct job *job, const X509 *certificate)
     certificate_name_text(X509_get_subject_name(certificate), name);
     if ((enters_service || job->version->is_prepared) && validity.end_s < now_s)
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "'%s' in the chain of %s expired at %s; get a current chain from the "
-                              "CA, leave out an old root, or start with `keymoot key csr`",
+                              "'%s' in the chain of %s expired at %s" KM_REMEDY
+                              "get a current chain from the CA, leave out an old root, or start "
+                              "with `keymoot key csr`",
                               name, job->file,
                               km_format_time((uint64_t)validity.end_s * 1000, time));
     if (enters_service && validity.start_s > now_s + CLOCK_TOLERANCE_S)
         return KM_LOG_FAILURE(
-            CLI_FAILED, "'%s' in the chain of %s is not valid before %s; import it then", name,
-            job->file, km_format_time((uint64_t)validity.start_s * 1000, time));
+            CLI_FAILED, "'%s' in the chain of %s is not valid before %s" KM_REMEDY "import it then",
+            name, job->file, km_format_time((uint64_t)validity.start_s * 1000, time));
     return CLI_OK;
 }
 

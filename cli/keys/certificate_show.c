@@ -48,8 +48,8 @@ static STACK_OF(X509) * require_chain(struct login *login, const Kmw__KeyInfo *v
 
     certificate_chain_free(chain);
     cli_exit(KM_LOG_FAILURE(CLI_NOT_FOUND,
-                            "version %u of the key has no certificate; add one with "
-                            "`keymoot certificate import`",
+                            "version %u of the key has no certificate" KM_REMEDY
+                            "add one with `keymoot certificate import`",
                             version->key_version));
 }
 

@@ -103,11 +103,12 @@ static bool read_template(struct binding *binding)
     if (!pin_reserve_for_data(binding->argument))
         return false;
     if (km_file_read(binding->argument, TEMPLATE_MAX, &text, &len, &error) != KM_OK)
-        return KM_LOG_FAILURE(false, "%s; check --template", error.reason);
+        return KM_LOG_FAILURE(false, "%s" KM_REMEDY "check --template", KM_ERROR_TEXT(&error));
 
     binding->template = (char *)text;
     if (strlen(binding->template) != len)
-        return KM_LOG_FAILURE(false, "%s is not text; check --template", binding->argument);
+        return KM_LOG_FAILURE(false, "%s is not text" KM_REMEDY "check --template",
+                              binding->argument);
     return true;
 }
 
@@ -120,8 +121,8 @@ static bool add_binding(struct job *job, enum binding_kind kind, const char *opt
         return KM_LOG_FAILURE(false, "expected VARIABLE=%s, not '%s'",
                               kind == AS_TEMPLATE ? "FILE" : "NAME", option);
     if (find_binding(job, option, len))
-        return KM_LOG_FAILURE(false, "the variable %.*s is given twice; remove one", (int)len,
-                              option);
+        return KM_LOG_FAILURE(false, "the variable %.*s is given twice" KM_REMEDY "remove one",
+                              (int)len, option);
 
     struct binding *binding = &job->bindings[job->n_bindings++];
     binding->kind = kind;
@@ -140,7 +141,8 @@ static bool parse_bindings(struct job *job, const struct km_option_list options[
                 return false;
 
     if (job->n_bindings == 0 && !workload_is_configured())
-        return KM_LOG_FAILURE(false, "--secret, --env or --template is missing; give at least one");
+        return KM_LOG_FAILURE(false, "--secret, --env or --template is missing" KM_REMEDY
+                                     "give at least one");
     return true;
 }
 
@@ -196,7 +198,8 @@ static bool find_user(struct job *job, const char *owner)
 
     bool has_group = colon ? job->gid != NO_ID : (owner || getpwuid(job->uid));
     if (job->uid == NO_ID || !has_group)
-        return KM_LOG_FAILURE(false, "unknown user or group '%s'; give numbers as UID:GID", text);
+        return KM_LOG_FAILURE(
+            false, "unknown user or group '%s'" KM_REMEDY "give numbers as UID:GID", text);
     return true;
 }
 
@@ -220,9 +223,10 @@ static bool switch_user(const struct job *job)
 
     int result = has_own_groups ? initgroups(user->pw_name, gid) : setgroups(0, NULL);
     if (result != 0 || setgid(gid) != 0 || setuid(job->uid) != 0)
-        return KM_LOG_FAILURE(
-            false, "cannot switch to user %s: %s; run as root with CAP_SETUID and CAP_SETGID",
-            job->user, strerror(errno));
+        return KM_LOG_FAILURE(false,
+                              "cannot switch to user %s: %s" KM_REMEDY
+                              "run as root with CAP_SETUID and CAP_SETGID",
+                              job->user, strerror(errno));
 
     /* setuid drops only root's capabilities. This fails if the kernel has no ambient ones. */
     (void)prctl(PR_CAP_AMBIENT, PR_CAP_AMBIENT_CLEAR_ALL, 0L, 0L, 0L);
@@ -338,8 +342,8 @@ static bool write_in_line(struct job *job, const struct binding *binding, const 
     if (value && ends_line(value))
         return KM_LOG_FAILURE(
             false,
-            "secret '%s' has a line break or zero byte, which would split its line "
-            "in %s; store it without one, or write {{ multiline secret %s }}",
+            "secret '%s' has a line break or zero byte, which would split its line in %s" KM_REMEDY
+            "store it without one, or write {{ multiline secret %s }}",
             reference, binding->argument, reference);
     return value && write_bytes(fd, value->data, value->len);
 }
@@ -357,7 +361,8 @@ static bool write_template(struct job *job, struct binding *binding, int fd)
         char *end = memmem(reference, strcspn(reference, "\n"), "}}", 2);
 
         if (!end)
-            return KM_LOG_FAILURE(false, "%s: a {{ secret is not closed on its line; add }}",
+            return KM_LOG_FAILURE(false,
+                                  "%s: a {{ secret is not closed on its line" KM_REMEDY "add }}",
                                   binding->argument);
         if (!write_bytes(fd, rest, (size_t)(start - rest)))
             return false;
@@ -394,9 +399,10 @@ static bool provide_value(struct job *job, struct binding *binding)
 {
     binding->value = look_up(job, binding->argument);
     if (binding->value && memchr(binding->value->data, '\0', binding->value->len))
-        return KM_LOG_FAILURE(
-            false, "secret '%s' has a zero byte, which no variable can hold; use --secret",
-            binding->argument);
+        return KM_LOG_FAILURE(false,
+                              "secret '%s' has a zero byte, which no variable can hold" KM_REMEDY
+                              "use --secret",
+                              binding->argument);
     return binding->value != NULL;
 }
 

@@ -132,8 +132,8 @@ static bool start_companion(bool (*run)(pid_t program, int pipe_fd))
 bool exec_files_keep_certificate(void)
 {
     if (workload_is_configured() && !start_companion(renew_during))
-        return KM_LOG_FAILURE(false,
-                              "cannot start a process to renew the certificate; check `ulimit -a`");
+        return KM_LOG_FAILURE(false, "cannot start a process to renew the certificate" KM_REMEDY
+                                     "check `ulimit -a`");
     return true;
 }
 
@@ -146,10 +146,11 @@ bool exec_files_use_directory(const char *parent)
     uint64_t id;
 
     if (statfs(parent, &mount) != 0 || !km_path_absolute(parent, absolute))
-        return KM_LOG_FAILURE(false, "cannot use %s: %s; check --dir", parent, strerror(errno));
+        return KM_LOG_FAILURE(false, "cannot use %s: %s" KM_REMEDY "check --dir", parent,
+                              strerror(errno));
     if (mount.f_type != TMPFS_MAGIC && mount.f_type != RAMFS_MAGIC)
-        return KM_LOG_FAILURE(false, "%s is not in memory; give --dir a tmpfs, such as /dev/shm",
-                              parent);
+        return KM_LOG_FAILURE(
+            false, "%s is not in memory" KM_REMEDY "give --dir a tmpfs, such as /dev/shm", parent);
 
     /* The process that removes the directory inherits the environment, which may hold the PIN. */
     if (cli_disable_core_dumps() != CLI_OK)
@@ -165,7 +166,7 @@ bool exec_files_use_directory(const char *parent)
     umask(mask);
 
     if (directory_fd < 0)
-        return KM_LOG_FAILURE(false, "cannot create %s: %s; check --dir", directory,
+        return KM_LOG_FAILURE(false, "cannot create %s: %s" KM_REMEDY "check --dir", directory,
                               strerror(errno));
 
     /* The exit of process 1 would kill the companion, so start none for it. */
@@ -173,7 +174,8 @@ bool exec_files_use_directory(const char *parent)
         return true;
 
     rmdir(directory);
-    return KM_LOG_FAILURE(false, "cannot start a process to clean up --dir; check `ulimit -a`");
+    return KM_LOG_FAILURE(false,
+                          "cannot start a process to clean up --dir" KM_REMEDY "check `ulimit -a`");
 }
 
 /* --- files --- */
@@ -200,9 +202,10 @@ char *exec_file_publish(int fd, const char *name, uid_t uid)
     /* The mode satisfies programs that refuse a key file which others could read. A service's
      * system call filter may forbid fchown, so call it only if necessary. */
     if (fchmod(fd, S_IRUSR) != 0 || (uid != (uid_t)-1 && fchown(fd, uid, (gid_t)-1) != 0))
-        return KM_LOG_FAILURE(
-            NULL, "cannot set the owner of the file for %s: %s; run as root with CAP_CHOWN", name,
-            strerror(errno));
+        return KM_LOG_FAILURE(NULL,
+                              "cannot set the owner of the file for %s: %s" KM_REMEDY
+                              "run as root with CAP_CHOWN",
+                              name, strerror(errno));
 
     if (directory) {
         km_check_allocation(asprintf(&path, "%s/%s", directory, name) > 0);

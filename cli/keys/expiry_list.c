@@ -201,8 +201,7 @@ static enum cli_exit add_identities(struct expiry_list *list)
         add(list, km_tls_self(tls)->not_after, "identity", "", km_text_bytes(km_tls_self(tls)->who),
             "");
         km_tls_unref(tls);
-        expiry_list_add_gap(list, "other identities: %.*s", km_error_cause_len(&error),
-                            error.reason);
+        expiry_list_add_gap(list, "other identities: %s", error.cause);
         return code == CLI_DENIED ? CLI_OK : code;
     }
 

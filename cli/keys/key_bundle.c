@@ -27,11 +27,13 @@
 #define COPIES_MAX 16 /* of one key in a file; comparing each takes a pass */
 #define PKCS_OID "\x2a\x86\x48\x86\xf7\x0d\x01" /* 1.2.840.113549.1 */
 
-#define NO_KEY "it has no private key, but perhaps a public key or certificate; name the key's file"
-#define UTF16 "it is in UTF-16; convert it with `iconv -f utf-16 -t utf-8 FILE`"
-#define JAVA                                                                             \
-    "it is a Java keystore; convert it with `keytool -importkeystore -srckeystore FILE " \
-    "-destkeystore NEW.p12 -deststoretype pkcs12`"
+#define NO_KEY                                                                                   \
+    "it has no private key, but perhaps a public key or certificate" KM_REMEDY "name the key's " \
+    "file"
+#define UTF16 "it is in UTF-16" KM_REMEDY "convert it with `iconv -f utf-16 -t utf-8 FILE`"
+#define JAVA                                                                                   \
+    "it is a Java keystore" KM_REMEDY "convert it with `keytool -importkeystore -srckeystore " \
+    "FILE -destkeystore NEW.p12 -deststoretype pkcs12`"
 
 /* Formats that are only recognized, by a text that occurs in them. */
 static const struct {
@@ -43,17 +45,20 @@ static const struct {
     {MARKER("\xfe\xed\xfe\xed\0\0\0"), JAVA},
     {MARKER("\xce\xce\xce\xce\0\0\0"), JAVA},
     {MARKER("\x1e\xf1\xb5\xb0\0\0\0"),
-     "it is a Microsoft PVK file; convert it with `openssl rsa -inform PVK -in FILE -aes256`"},
+     "it is a Microsoft PVK file" KM_REMEDY
+     "convert it with `openssl rsa -inform PVK -in FILE -aes256`"},
     {MARKER("PuTTY-User-Key-File-"),
-     "it is a PuTTY key; convert it with `puttygen FILE -O private-openssh -o NEW`"},
-    {MARKER("---- BEGIN SSH2 "), "it is an SSH2 key; convert it with `ssh-keygen -i -f FILE`"},
-    {MARKER("-----BEGIN PGP "), "it is OpenPGP data; convert an RSA key with `openpgp2ssh`"},
+     "it is a PuTTY key" KM_REMEDY "convert it with `puttygen FILE -O private-openssh -o NEW`"},
+    {MARKER("---- BEGIN SSH2 "),
+     "it is an SSH2 key" KM_REMEDY "convert it with `ssh-keygen -i -f FILE`"},
+    {MARKER("-----BEGIN PGP "),
+     "it is OpenPGP data" KM_REMEDY "convert an RSA key with `openpgp2ssh`"},
     {MARKER("Private-key-format: v"),
-     "it is a BIND key; convert it with `softhsm2-keyconv --in FILE --out NEW`"},
+     "it is a BIND key" KM_REMEDY "convert it with `softhsm2-keyconv --in FILE --out NEW`"},
     {MARKER("-\0B\0E\0G\0I\0N\0"), UTF16},
     {MARKER("\"\0k\0t\0y\0\""), UTF16},
-    {MARKER("LS0tLS1CRUdJTi"), "it is PEM in base64; convert it with `base64 -d FILE`"},
-    {MARKER("AGE-SECRET-KEY-"), "it is an age key; store it with `keymoot secret put`"},
+    {MARKER("LS0tLS1CRUdJTi"), "it is PEM in base64" KM_REMEDY "convert it with `base64 -d FILE`"},
+    {MARKER("AGE-SECRET-KEY-"), "it is an age key" KM_REMEDY "store it with `keymoot secret put`"},
     {MARKER("ssh-rsa AAAA"), NULL},
     {MARKER("ssh-ed25519 AAAA"), NULL},
     {MARKER(" AAAAE2VjZHNh"), NULL}, /* ecdsa-sha2-* */
@@ -69,8 +74,8 @@ bool key_bundle_fail(struct key_bundle *bundle, const char *reason)
 bool key_bundle_add_key(struct key_bundle *bundle, EVP_PKEY *pkey)
 {
     if (!pkey)
-        return key_bundle_fail(bundle, "it has no intact private key of a known type; name another "
-                                       "file, or see docs/reference/mechanisms.md");
+        return key_bundle_fail(bundle, "it has no intact private key of a known type" KM_REMEDY
+                                       "name another file, or see docs/reference/mechanisms.md");
 
     bundle->pkey = pkey;
     return true;
@@ -84,7 +89,7 @@ bool key_bundle_add_certificate(struct key_bundle *bundle, X509 *certificate)
         return true;
 
     X509_free(certificate);
-    return key_bundle_fail(bundle, "it has a damaged certificate; use another copy");
+    return key_bundle_fail(bundle, "it has a damaged certificate" KM_REMEDY "use another copy");
 }
 
 void key_bundle_skip(struct key_bundle *bundle, const char *name)
@@ -165,7 +170,8 @@ static bool fail_choice(struct key_bundle *bundle)
                                 i > 0 ? ", " : "", i + 1, name);
     }
 
-    km_error_set(&bundle->error, "%s (%s%s); give the name or number of one with --entry",
+    km_error_set(&bundle->error,
+                 "%s (%s%s)" KM_REMEDY "give the name or number of one with --entry",
                  bundle->entry ? "--entry does not select one of its keys" : "it has several keys",
                  list, len < sizeof(list) ? "" : "...");
     return false;
@@ -362,11 +368,13 @@ static bool read_block(struct key_bundle *bundle, const uint8_t *previous, const
 
     const uint8_t *newline = find_text(start, end, "\n");
     if (find_text(start, newline ? newline : end, "-----END "))
-        return key_bundle_fail(bundle, "it has a PEM block on one line; restore its line breaks, "
-                                       "and put quotes around a shell variable that holds it");
+        return key_bundle_fail(
+            bundle,
+            "it has a PEM block on one line" KM_REMEDY
+            "restore its line breaks, and put quotes around a shell variable that holds it");
     if (start > previous && strchr(" \t>#", start[-1]))
-        return key_bundle_fail(bundle, "it has an indented or quoted PEM block; remove what "
-                                       "precedes its lines");
+        return key_bundle_fail(bundle, "it has an indented or quoted PEM block" KM_REMEDY
+                                       "remove what precedes its lines");
     if (!bio || PEM_read_bio(bio, &type, &header, &data, &len) != 1)
         return key_bundle_fail(bundle, KEY_BUNDLE_DAMAGED);
 
@@ -442,21 +450,23 @@ static enum km_err visit_all(struct key_bundle *bundle, const uint8_t *data, siz
     else if (json)
         is_ok = key_bundle_decode_jwk(bundle, json);
     else if (find_text(data, end, "\"kty\"")) /* Jansson's message would quote the key */
-        km_error_set(&bundle->error, "it is not a valid JWK (bad JSON in line %d); correct that",
+        km_error_set(&bundle->error,
+                     "it is not a valid JWK (bad JSON in line %d)" KM_REMEDY "correct that",
                      syntax.line);
     else if (key_bundle_is_der(data, len))
         is_ok = decode_der(bundle, data, len);
     else if (find_text(data, end, PEM_BEGIN))
         is_ok = decode_pem(bundle, data, len);
     else if (is_der_in_base64(text.data, text.len))
-        is_ok = key_bundle_fail(
-            bundle, "it is DER or PKCS#12 in base64; convert it with `base64 -di FILE`");
+        is_ok = key_bundle_fail(bundle, "it is DER or PKCS#12 in base64" KM_REMEDY
+                                        "convert it with `base64 -di FILE`");
     else if (find_text(data, end, PKCS_OID))
-        is_ok = key_bundle_fail(bundle, "it is damaged DER or PKCS#12; use another copy");
+        is_ok =
+            key_bundle_fail(bundle, "it is damaged DER or PKCS#12" KM_REMEDY "use another copy");
     else
         err = km_fail(&bundle->error, KM_ERR_NOT_FOUND,
-                      "it is not a private key in PEM, DER, PKCS#12, OpenSSH or JWK form; only if "
-                      "it is the raw bytes of a secret key, add --algorithm");
+                      "it is not a private key in PEM, DER, PKCS#12, OpenSSH or JWK form" KM_REMEDY
+                      "only if it is the raw bytes of a secret key, add --algorithm");
 
     km_openssl_clear_errors();
     return is_ok ? KM_OK : err;

@@ -12,7 +12,7 @@
 #include <jansson.h>
 #include <openssl/pkcs12.h>
 
-#define KEY_BUNDLE_DAMAGED "it is damaged or incomplete; use another copy"
+#define KEY_BUNDLE_DAMAGED "it is damaged or incomplete" KM_REMEDY "use another copy"
 
 /* The purposes that a file can state for its key. */
 enum key_stated_purpose {

@@ -105,8 +105,8 @@ static bool lacks_algorithm(void)
 static bool fail_algorithm(struct key_bundle *bundle, const char *algorithm)
 {
     km_error_set(&bundle->error,
-                 "this OpenSSL lacks its algorithm (%s); %sconvert it elsewhere with `openssl pkey "
-                 "-aes256` or `openssl pkcs12`",
+                 "this OpenSSL lacks its algorithm (%s)" KM_REMEDY
+                 "%sconvert it elsewhere with `openssl pkey -aes256` or `openssl pkcs12`",
                  algorithm,
                  bundle->has_legacy_provider ? "" : "install OpenSSL's legacy provider, or ");
     return false;
@@ -147,7 +147,7 @@ static bool unlock(struct key_bundle *bundle, struct lock lock)
         }
     }
 
-    return key_bundle_fail(bundle, "it cannot be decrypted; check the passphrase");
+    return key_bundle_fail(bundle, "it cannot be decrypted" KM_REMEDY "check the passphrase");
 }
 
 /* --- single keys. A wrong passphrase can yield valid padding, so the plaintext is checked. --- */

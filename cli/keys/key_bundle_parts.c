@@ -18,8 +18,9 @@
 #define POINT_LEN_MAX 133 /* bytes; P-521 */
 #define ED25519_LEN 32
 #define OPENSSH_MAGIC "openssh-key-v1"
-#define INVALID_JWK \
-    "it is JSON, but not a valid JWK; extract the value with `jq -r`, and decode any base64"
+#define INVALID_JWK                             \
+    "it is JSON, but not a valid JWK" KM_REMEDY \
+    "extract the value with `jq -r`, and decode any base64"
 
 struct part {
     const uint8_t *data; /* borrowed */
@@ -177,9 +178,9 @@ bool key_bundle_decode_openssh(struct key_bundle *bundle, const uint8_t *data, s
 
     /* Neither OpenSSL nor libsodium has OpenSSH's key derivation function. */
     if (!is_text(cipher, "none"))
-        return key_bundle_fail(bundle, "it is an encrypted OpenSSH key; copy it to /dev/shm, run "
-                                       "`ssh-keygen -p -N '' -f COPY`, and import and delete the "
-                                       "copy");
+        return key_bundle_fail(bundle, "it is an encrypted OpenSSH key" KM_REMEDY
+                                       "copy it to /dev/shm, run `ssh-keygen -p -N '' -f COPY`, "
+                                       "and import and delete the copy");
 
     take_string(&rest); /* the public key */
     rest = take_string(&rest);
@@ -187,8 +188,9 @@ bool key_bundle_decode_openssh(struct key_bundle *bundle, const uint8_t *data, s
 
     EVP_PKEY *pkey = take_openssh_key(&rest);
     if (!pkey)
-        return key_bundle_fail(bundle, "it is an OpenSSH key, but no intact RSA, ECDSA or Ed25519 "
-                                       "key; replace it with `keymoot key create`");
+        return key_bundle_fail(
+            bundle, "it is an OpenSSH key, but no intact RSA, ECDSA or Ed25519 key" KM_REMEDY
+                    "replace it with `keymoot key create`");
     return key_bundle_add_key(bundle, pkey);
 }
 
@@ -345,8 +347,8 @@ static bool take_jwk(struct key_bundle *bundle, struct jwk *jwk)
         return key_bundle_fail(bundle, INVALID_JWK);
     if (strcmp(type, "RSA") == 0 && json_object_get(jwk->members, "d") &&
         !json_object_get(jwk->members, "p"))
-        return key_bundle_fail(bundle, "it is an RSA JWK without the primes p and q; export the "
-                                       "key again with them, or as PEM");
+        return key_bundle_fail(bundle, "it is an RSA JWK without the primes p and q" KM_REMEDY
+                                       "export the key again with them, or as PEM");
 
     if (strcmp(type, "oct") == 0) {
         km_secret_shrink(&jwk->buffer, take_member(jwk, "k").len);

@@ -16,9 +16,9 @@
 
 /* --- checking that an existing key is the requested one --- */
 
-#define DIFFERENCE_FORMAT                                                                       \
-    "the token already has this key, with another %s; give the options that it was made with, " \
-    "or choose another label"
+#define DIFFERENCE_FORMAT                                       \
+    "the token already has this key, with another %s" KM_REMEDY \
+    "give the options that it was made with, or choose another label"
 
 /* An officer cannot read the attributes of a key, but can search for them. */
 static enum cli_exit check_by_search(struct login *login, struct key_template *template,
@@ -142,7 +142,8 @@ static enum cli_exit check_versions(struct login *login, const struct new_key_op
         if (version->state != KMW__KEY_STATE__KEY_DESTROYED && may_be_known(version, options))
             return KM_LOG_FAILURE(CLI_CONFLICT,
                                   "the token already has a key '%s', whose version %u was not "
-                                  "generated there or could be read; choose another label",
+                                  "generated there or could be read" KM_REMEDY
+                                  "choose another label",
                                   options->label, version->key_version);
     }
 
@@ -160,10 +161,11 @@ static enum cli_exit accept_existing(struct login *login, struct new_key *key,
 
     for (size_t i = 0; i < list.n; i++)
         if (!list.keys[i]->is_current && list.keys[i]->erase_ms == 0)
-            return KM_LOG_FAILURE(CLI_CONFLICT,
-                                  "the token has a key '%s' whose current version was destroyed; "
-                                  "choose another label, or see `keymoot key show`",
-                                  key->options->label);
+            return KM_LOG_FAILURE(
+                CLI_CONFLICT,
+                "the token has a key '%s' whose current version was destroyed" KM_REMEDY
+                "choose another label, or see `keymoot key show`",
+                key->options->label);
 
     const Kmw__KeyInfo *stored = find_equivalent(&list, algorithm);
     if (!stored)

@@ -92,8 +92,8 @@ static enum cli_exit parse_subject(const char *text, X509_NAME *ret)
         *value++ = '\0';
         if (!add_name_entry(ret, type, value))
             return KM_LOG_FAILURE(CLI_USAGE,
-                                  "--subject cannot have %s=%s (%s); check the type, and the "
-                                  "length of the value",
+                                  "--subject cannot have %s=%s (%s)" KM_REMEDY
+                                  "check the type, and the length of the value",
                                   type, value, km_openssl_reason());
     }
 
@@ -127,7 +127,8 @@ static enum cli_exit parse_alt_names(const struct km_option_list *texts, GENERAL
         if (!name)
             return KM_LOG_FAILURE(CLI_USAGE,
                                   "invalid --san '%s': expected one DNS:NAME, IP:ADDRESS, "
-                                  "email:ADDRESS or URI:URI in ASCII; repeat --san for each name",
+                                  "email:ADDRESS or URI:URI in ASCII" KM_REMEDY
+                                  "repeat --san for each name",
                                   texts->items[i]);
         km_check_allocation(sk_GENERAL_NAME_push(ret, name) > 0);
     }
@@ -145,8 +146,9 @@ static enum cli_exit default_subject(const GENERAL_NAMES *alt_names, X509_NAME *
             return CLI_OK;
     }
 
-    return KM_LOG_FAILURE(CLI_USAGE, "the request needs a subject; give --subject, or --san with "
-                                     "a DNS name of at most 64 characters");
+    return KM_LOG_FAILURE(CLI_USAGE,
+                          "the request needs a subject" KM_REMEDY
+                          "give --subject, or --san with a DNS name of at most 64 characters");
 }
 
 static enum cli_exit parse_names(const struct csr_options *opt, struct names *names)
@@ -206,8 +208,10 @@ static enum cli_exit inherit_names(const struct csr_options *opt, struct login *
     if (opt->is_self_signed && label[0] != '\0' && strlen(label) == show->key->label.len &&
         add_name_entry(names->subject, "CN", label))
         return CLI_OK;
-    return KM_LOG_FAILURE(CLI_USAGE, "the request needs a subject, and the key has no "
-                                     "certificate to take it from; give --subject or --san");
+    return KM_LOG_FAILURE(
+        CLI_USAGE,
+        "the request needs a subject, and the key has no certificate to take it from" KM_REMEDY
+        "give --subject or --san");
 }
 
 /* Returns NULL if there are no alternative names. The caller frees the result. */
@@ -291,15 +295,15 @@ static enum cli_exit check_replacement(const struct signer *signer, const X509 *
     KM_TRY(certificate_chain_fetch(signer->login, signer->version, CERTIFICATE_TO_SHOW, &stored));
     if (involves_ca(stored))
         return KM_LOG_FAILURE(CLI_REFUSED,
-                              "version %u has a certificate from a CA or of a CA; omit "
-                              "--self-signed to renew it, or add --force to discard it",
+                              "version %u has a certificate from a CA or of a CA" KM_REMEDY
+                              "omit --self-signed to renew it, or add --force to discard it",
                               signer->version->key_version);
 
     KM_TRY(certificate_read_output(out, &in_file));
     if (involves_ca(in_file))
         return KM_LOG_FAILURE(CLI_REFUSED,
-                              "%s has a certificate from a CA or of a CA; choose another --out, or "
-                              "add --force to discard it",
+                              "%s has a certificate from a CA or of a CA" KM_REMEDY
+                              "choose another --out, or add --force to discard it",
                               out);
 
     return certificate_check_replacement(out, in_file, cert,
@@ -363,8 +367,8 @@ static enum cli_exit open_key(const struct csr_options *opt, struct login *login
 {
     if (key->class_ != CKO_PRIVATE_KEY)
         return KM_LOG_FAILURE(CLI_REFUSED,
-                              "a certificate needs a private key, but this is a %s %s key; see "
-                              "`keymoot key create --algorithm`",
+                              "a certificate needs a private key, but this is a %s %s key" KM_REMEDY
+                              "see `keymoot key create --algorithm`",
                               object_class_name(key->class_), key->algorithm);
 
     KM_TRY(signer_open(login, key, ret));
@@ -431,9 +435,11 @@ enum cli_exit cli_key_csr(void)
               "a client certificate and the user PIN.",
               "tls --token web --san DNS:www.example.com --out tls.csr");
     if (opt.is_for_new_version && opt.version > 0)
-        return KM_LOG_FAILURE(CLI_USAGE, "--new-version selects the version; omit --version");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--new-version selects the version" KM_REMEDY "omit --version");
     if (!opt.is_self_signed && (opt.days > 0 || opt.is_forced))
-        return KM_LOG_FAILURE(CLI_USAGE, "--days and --force do not apply to a request; omit them");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--days and --force do not apply to a request" KM_REMEDY "omit them");
 
     names = (struct names){X509_NAME_new(), GENERAL_NAMES_new()};
     km_check_allocation(names.subject && names.alt_names);

@@ -120,16 +120,17 @@ static enum cli_exit check_version(const struct options *opt, const struct targe
         return CLI_OK;
 
     if (show->mode == KMW__ROTATION_MODE__ROTATION_TRANSPARENT && opt->version == 1)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "%s is destroyed only with the whole key, because applications use "
+                              "all versions through version 1" KM_REMEDY
+                              "an officer can disable it with `keymoot key revoke --version 1`",
+                              target->name);
+    if (show->key->is_current && show->key->key_version == opt->version)
         return KM_LOG_FAILURE(
             CLI_REFUSED,
-            "%s is destroyed only with the whole key, because applications use all versions "
-            "through version 1; an officer can disable it with `keymoot key revoke --version 1`",
+            "%s is the current one" KM_REMEDY
+            "rotate the key first, or leave out --version to destroy all versions",
             target->name);
-    if (show->key->is_current && show->key->key_version == opt->version)
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "%s is the current one; rotate the key first, or leave out --version "
-                              "to destroy all versions",
-                              target->name);
 
     return CLI_OK;
 }
@@ -375,11 +376,12 @@ static enum cli_exit check_in_token(struct login *login, const struct options *o
         return cli_fail(code, &error);
     if (list.n == 0)
         return KM_LOG_FAILURE(CLI_NOT_FOUND,
-                              "token '%s' has no such key; an officer can bring back those in "
-                              "`keymoot key list --destroyed`",
+                              "token '%s' has no such key" KM_REMEDY
+                              "an officer can bring back those in `keymoot key list --destroyed`",
                               cli_options.token);
     if (opt->new_label)
-        return KM_LOG_FAILURE(CLI_USAGE, "the key is still in its token; leave out --new-label");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "the key is still in its token" KM_REMEDY "leave out --new-label");
     return CLI_OK;
 }
 
@@ -436,8 +438,9 @@ enum cli_exit cli_key_destroy(void)
     target.show = key_require_versions(login, target.listed);
     name_target(&opt, &target);
     if (count_versions(&opt, target.show).selected == 0)
-        return KM_LOG_FAILURE(
-            CLI_NOT_FOUND, "%s does not exist or was erased; see `keymoot key show`", target.name);
+        return KM_LOG_FAILURE(CLI_NOT_FOUND,
+                              "%s does not exist or was erased" KM_REMEDY "see `keymoot key show`",
+                              target.name);
 
     return opt.cancels ? cancel(login, &opt, &target) : destroy(login, &opt, &target);
 }

@@ -93,7 +93,8 @@ static enum cli_exit decode_digits(const char *encoding, struct km_secret *conte
                                            content->len, " \t\n:", &len, NULL) == 0
                           : decode_base64(content, &key, &len);
     if (!is_decoded)
-        return KM_LOG_FAILURE(CLI_FAILED, "the input is not %s; check it and --encoding", encoding);
+        return KM_LOG_FAILURE(CLI_FAILED, "the input is not %s" KM_REMEDY "check it and --encoding",
+                              encoding);
 
     km_secret_shrink(&key, len);
     km_secret_free(content);
@@ -107,9 +108,10 @@ enum cli_exit key_encoding_decode(const char *encoding, struct km_secret *conten
     size_t len = content->len;
 
     if (!encoding && looks_like_text(content))
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "the input is text, which can stand for several keys; add --encoding "
-                              "hex, base64, text (one line, without its end) or raw (every byte)");
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "the input is text, which can stand for several keys" KM_REMEDY
+            "add --encoding hex, base64, text (one line, without its end) or raw (every byte)");
     if (!encoding || strcmp(encoding, "raw") == 0)
         return CLI_OK;
 
@@ -121,8 +123,7 @@ enum cli_exit key_encoding_decode(const char *encoding, struct km_secret *conten
     if (strcmp(encoding, "text") != 0)
         return decode_digits(encoding, content);
     if (memchr(content->data, '\n', content->len))
-        return KM_LOG_FAILURE(
-            CLI_FAILED,
-            "the input has several lines; if all its bytes are the key, use --encoding raw");
+        return KM_LOG_FAILURE(CLI_FAILED, "the input has several lines" KM_REMEDY
+                                          "if all its bytes are the key, use --encoding raw");
     return CLI_OK;
 }

@@ -37,10 +37,11 @@ static enum cli_exit read_recipient(const char *path, Kml__Metadata **ret)
     if (km_text_check(path, km_bytes(content.data, len), NULL) == KM_OK)
         len = km_text_normalize(content.data, len);
     if (is_read && !OSSL_DECODER_from_data(decoder, &(const uint8_t *){content.data}, &len))
-        km_log(KM_LOG_ERROR,
-               "%s is not an RSA public key in PEM (UTF-8) or DER form; convert a certificate with "
-               "`openssl x509 -pubkey -noout`, and base64 with `base64 -d`",
-               path);
+        km_log(
+            KM_LOG_ERROR,
+            "%s is not an RSA public key in PEM (UTF-8) or DER form" KM_REMEDY
+            "convert a certificate with `openssl x509 -pubkey -noout`, and base64 with `base64 -d`",
+            path);
     *ret = pkey ? key_describe(pkey, CKO_PUBLIC_KEY) : NULL;
 
     km_openssl_clear_errors();
@@ -58,7 +59,7 @@ static enum cli_exit log_in_as_so(const Kmw__TokenInfo *token, const char *pin_f
 
     if (pin_read("SO PIN of the token", pin_file, &pin, &error) != KM_OK) {
         if (!pin_file)
-            km_error_set(&error, "%s; use --so-pin-file", error.reason);
+            km_error_advise(&error, "use --so-pin-file");
         return KM_LOG_REASON(CLI_FAILED, &error);
     }
 
@@ -117,7 +118,7 @@ static enum cli_exit check_existing(const Kmw__TokenInfo *token, const struct ke
     if (existing->n > 1 || reply->key_list->n_keys != 1 || stored->erase_ms != 0 ||
         stored->state != KMW__KEY_STATE__KEY_ACTIVE)
         return KM_LOG_FAILURE(CLI_CONFLICT,
-                              "the token already has a key '%s'; choose another label",
+                              "the token already has a key '%s'" KM_REMEDY "choose another label",
                               key->options->label);
     return CLI_OK;
 }
@@ -190,8 +191,8 @@ static enum cli_exit request_wrap(struct login *login, const Kmw__KeyInfo *versi
     /* Demand trust here: the servers wrap a readable key under any key, even a planted one. */
     if (!km_attr_bool(wrapping->object->attrs, wrapping->object->n_attrs, CKA_TRUSTED, false))
         return KM_LOG_FAILURE(CLI_REFUSED,
-                              "key '%s' is not trusted; add the recipient under a new label with "
-                              "`keymoot key trust`",
+                              "key '%s' is not trusted" KM_REMEDY
+                              "add the recipient under a new label with `keymoot key trust`",
                               wrapping->label);
 
     body.key = &key;
@@ -202,8 +203,8 @@ static enum cli_exit request_wrap(struct login *login, const Kmw__KeyInfo *versi
     enum cli_exit code =
         cli_status_of(login_try_call(login, &request, false /* is_change */, ret, &error));
     if (error.rv == CKR_KEY_UNEXTRACTABLE)
-        km_error_set(&error, "the key is unextractable, which cannot be changed; use a key from "
-                             "`keymoot key create --extractable`");
+        km_error_set(&error, "the key is unextractable, which cannot be changed" KM_REMEDY
+                             "use a key from `keymoot key create --extractable`");
     return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 
@@ -216,7 +217,8 @@ static enum cli_exit export_key(struct login *login, const Kmw__KeyInfo *version
 
     /* The request uses up its approval, so first check that the file can be created. */
     if (km_file_exists(path))
-        return KM_LOG_FAILURE(CLI_FAILED, "%s exists already; choose another --out", path);
+        return KM_LOG_FAILURE(CLI_FAILED, "%s exists already" KM_REMEDY "choose another --out",
+                              path);
 
     enum km_err err = km_file_draft_open(&draft, path, KM_FILE_CREATE, &error);
     km_file_draft_close(&draft);

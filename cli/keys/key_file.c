@@ -45,9 +45,9 @@ static const struct km_secret *get_passphrase(void *arg, struct km_error *error)
                                                     &passphrase->value, error) == KM_OK)
         return &passphrase->value;
 
-    km_error_set(error, "it is encrypted: %s", error->reason);
+    km_error_amend(error, "it is encrypted: %s", error->cause);
     if (!passphrase->file)
-        km_error_set(error, "%s; use --passphrase-file", error->reason);
+        km_error_advise(error, "use --passphrase-file");
     return NULL;
 }
 
@@ -88,10 +88,11 @@ enum cli_exit key_file_decode(const char *path, const char *passphrase_file,
     enum km_err err = decode_with(key_bundle_decode, &content, passphrase_file, bundle);
     if (err == KM_ERR_NOT_FOUND && bundle->wants_secret) {
         if (passphrase_file || bundle->entry)
-            return KM_LOG_FAILURE(CLI_USAGE,
-                                  "%s is not a key store; if it is the raw bytes of a secret key, "
-                                  "leave out --passphrase-file and --entry",
-                                  name);
+            return KM_LOG_FAILURE(
+                CLI_USAGE,
+                "%s is not a key store" KM_REMEDY
+                "if it is the raw bytes of a secret key, leave out --passphrase-file and --entry",
+                name);
 
         bundle->secret = km_secret_take(&content);
         return key_encoding_decode(NULL, &bundle->secret);
@@ -119,7 +120,9 @@ enum cli_exit certificate_read_file(const char *path, const char *passphrase_fil
     if (!bundle.certificates)
         return KM_LOG_FAILURE(
             CLI_FAILED,
-            "%s is not a certificate in PEM, DER, PKCS #7 or PKCS#12 form; check the path", name);
+            "%s is not a certificate in PEM, DER, PKCS #7 or PKCS#12 form" KM_REMEDY
+            "check the path",
+            name);
 
     *ret = sk_X509_new_null();
     km_check_allocation(*ret && X509_add_certs(*ret, bundle.certificates,
@@ -138,6 +141,6 @@ enum cli_exit certificate_read_output(const char *path, STACK_OF(X509) * *ret)
     if (stat(path, &st) != 0 || st.st_size == 0)
         return CLI_OK;
     if (certificate_read_file(path, NULL /* passphrase_file */, ret) != CLI_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot check the old %s; move it away", path);
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot check the old %s" KM_REMEDY "move it away", path);
     return CLI_OK;
 }

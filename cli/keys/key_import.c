@@ -82,11 +82,12 @@ static enum cli_exit check_secret(const struct import *import)
     size_t len = import->bundle.secret.len;
 
     if (!algorithm)
-        return KM_LOG_FAILURE(CLI_USAGE, "the input is a secret key; add --algorithm");
+        return KM_LOG_FAILURE(CLI_USAGE, "the input is a secret key" KM_REMEDY "add --algorithm");
     if (!km_secret_len_is_valid(algorithm->key_type, len) ||
         (algorithm->bits != 0 && algorithm->bits != 8 * len))
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "%zu bytes are not a key for %s; check --algorithm and --encoding",
+                              "%zu bytes are not a key for %s" KM_REMEDY
+                              "check --algorithm and --encoding",
                               len, algorithm->name);
     return CLI_OK;
 }
@@ -100,7 +101,8 @@ static enum cli_exit adopt_algorithm(struct import *import)
     if (name[0] == '\0')
         return CLI_OK;
     if (import->certificate_file)
-        return KM_LOG_FAILURE(CLI_USAGE, "the input is a secret key; leave out --certificate");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "the input is a secret key" KM_REMEDY "leave out --certificate");
 
     const struct key_algorithm *stated = key_algorithm_find(name, &error);
     if (!stated)
@@ -110,8 +112,8 @@ static enum cli_exit adopt_algorithm(struct import *import)
         import->algorithm = stated;
         import->options.algorithm = name;
     } else if ((stated->key_type == CKK_AES) != (import->algorithm->key_type == CKK_AES)) {
-        return KM_LOG_FAILURE(CLI_USAGE, "the store has this key as %s; leave out --algorithm",
-                              name);
+        return KM_LOG_FAILURE(
+            CLI_USAGE, "the store has this key as %s" KM_REMEDY "leave out --algorithm", name);
     }
 
     return CLI_OK;
@@ -124,7 +126,8 @@ static enum cli_exit describe_pair(struct import *import)
     KM_CLEANUP(km_pkey_freep) EVP_PKEY *normal = certificate_normalize_key(pkey);
 
     if (import->algorithm)
-        return KM_LOG_FAILURE(CLI_USAGE, "the input is a private key; leave out --algorithm");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "the input is a private key" KM_REMEDY "leave out --algorithm");
 
     import->private_part = key_describe(pkey, CKO_PRIVATE_KEY);
     if (import->private_part)
@@ -132,9 +135,8 @@ static enum cli_exit describe_pair(struct import *import)
     if (!import->public_part)
         return CLI_FAILED;
     if (!normal || km_key_encode(normal, &packed) != CKR_OK)
-        return KM_LOG_FAILURE(
-            CLI_FAILED,
-            "the file has no complete private key; check it with `openssl pkey -check -noout`");
+        return KM_LOG_FAILURE(CLI_FAILED, "the file has no complete private key" KM_REMEDY
+                                          "check it with `openssl pkey -check -noout`");
 
     import->secrets = kmw__template__unpack(NULL, packed.len, packed.data);
     km_check_allocation(import->secrets != NULL);
@@ -239,8 +241,8 @@ static enum cli_exit create_version(struct import *import, struct km_error *erro
 
     if (import->predecessor->key_type != import->key.type)
         return CALL_FAILURE(CLI_REFUSED, error,
-                            "key '%s' is %s, and the input is of another type; import it as a "
-                            "new key",
+                            "key '%s' is %s, and the input is of another type" KM_REMEDY
+                            "import it as a new key",
                             import->options.label, import->predecessor->algorithm);
 
     build_template(import, &template);
@@ -310,9 +312,9 @@ static enum cli_exit unwrap_key(struct import *import, bool is_kept, struct km_e
     enum cli_exit code = cli_status_of(
         login_try_call(import->login, &request, is_kept /* is_change */, &import->created, error));
     if (error->rv == CKR_WRAPPED_KEY_INVALID || error->rv == CKR_WRAPPED_KEY_LEN_RANGE)
-        km_error_set(error, "%s; check --wrapping-key, --wrapping and --algorithm", error->reason);
+        km_error_advise(error, "check --wrapping-key, --wrapping and --algorithm");
     if (code != CLI_OK) {
-        km_error_set(error, "cannot unwrap with %s: %s", wrapping->method, error->reason);
+        km_error_amend(error, "cannot unwrap with %s: %s", wrapping->method, error->cause);
         return code;
     }
 
@@ -376,7 +378,7 @@ static enum cli_exit prepare_unwrapping(struct import *import)
     if (code != CLI_OK)
         return KM_LOG_FAILURE(cli_fail(code, &error),
                               "the token already has a key with this label, and cannot compare it "
-                              "with the input; choose another label");
+                              "with the input" KM_REMEDY "choose another label");
 
     cluster_free_reply(&import->created);
     import->created = NULL; /* it was only a session key */
@@ -394,8 +396,8 @@ static enum cli_exit check_stored_chain(const struct import *import)
 
         if (!given || X509_cmp(given, sk_X509_value(stored, i)) != 0)
             return KM_LOG_FAILURE(
-                CLI_CONFLICT, "the token already has this key, with other certificates; to replace "
-                              "them, use `keymoot certificate import`");
+                CLI_CONFLICT, "the token already has this key, with other certificates" KM_REMEDY
+                              "to replace them, use `keymoot certificate import`");
     }
 
     return CLI_OK;
@@ -405,12 +407,13 @@ static enum cli_exit check_stored_chain(const struct import *import)
 static enum cli_exit check_stored(const struct import *import)
 {
     if (import->stored->erase_ms != 0)
-        return KM_LOG_FAILURE(CLI_CONFLICT,
-                              "the token has this key, but it is scheduled for "
-                              "destruction; `keymoot key destroy --cancel` restores it");
+        return KM_LOG_FAILURE(
+            CLI_CONFLICT, "the token has this key, but it is scheduled for destruction" KM_REMEDY
+                          "`keymoot key destroy --cancel` restores it");
     if (import->stored->state == KMW__KEY_STATE__KEY_COMPROMISED)
-        return KM_LOG_FAILURE(CLI_CONFLICT, "the token has this key, but it is revoked as "
-                                            "compromised; use a new key");
+        return KM_LOG_FAILURE(CLI_CONFLICT,
+                              "the token has this key, but it is revoked as compromised" KM_REMEDY
+                              "use a new key");
 
     if (!import->predecessor)
         KM_TRY(key_check_existing(import->login, &import->key, import->stored));
@@ -510,7 +513,8 @@ static enum cli_exit store_key(struct import *import)
 
     KM_TRY(find_stored(import));
     if (!import->stored)
-        return KM_LOG_FAILURE(CLI_FAILED, "the new key is not listed; see `keymoot key list`");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "the new key is not listed" KM_REMEDY "see `keymoot key list`");
     return CLI_OK;
 }
 
@@ -539,8 +543,8 @@ static enum cli_exit store_rest(const struct import *import, bool *ret_is_change
                                        &has_new_chain);
 
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code,
-                              "the private key is imported; repeat the command to add the rest");
+        return KM_LOG_FAILURE(code, "the private key is imported" KM_REMEDY
+                                    "repeat the command to add the rest");
 
     *ret_is_changed = import->created || needs_public || has_new_chain;
     return CLI_OK;
@@ -760,9 +764,10 @@ enum cli_exit cli_key_import(void)
     /* Check the role here, because the servers refuse it only after the key has been sent. */
     import.login = login_connect();
     if (!login_is_client(import.login))
-        return KM_LOG_FAILURE(CLI_DENIED,
-                              "only a client can import a key; use --context or --config with a "
-                              "client certificate, or `keymoot key create`");
+        return KM_LOG_FAILURE(
+            CLI_DENIED,
+            "only a client can import a key" KM_REMEDY
+            "use --context or --config with a client certificate, or `keymoot key create`");
     if (import.is_token)
         return key_import_token(import.login, import.file, import.passphrase_file,
                                 import.is_dry_run);

@@ -181,10 +181,11 @@ static enum cli_exit check_unique(const struct migration *migration, const Kml__
             other->class_ != key->class_ && km_metadata_same_value(key, other, CKA_PUBLIC_KEY_INFO);
 
         if (!is_other_half && km_metadata_same_value(key, other, type))
-            return CALL_FAILURE(CLI_REFUSED, error,
-                                "another key has its %s, which the policy requires to be unique; "
-                                "change it in SoftHSMv2",
-                                km_attr_name(type));
+            return CALL_FAILURE(
+                CLI_REFUSED, error,
+                "another key has its %s, which the policy requires to be unique" KM_REMEDY
+                "change it in SoftHSMv2",
+                km_attr_name(type));
     }
 
     return CLI_OK;
@@ -216,7 +217,7 @@ static enum cli_exit check_its_key(const struct migration *migration, const Kml_
 
     if (is_orphan)
         return CALL_FAILURE(CLI_REFUSED, error,
-                            "its private key is left out; remove the cause of that");
+                            "its private key is left out" KM_REMEDY "remove the cause of that");
     return CLI_OK;
 }
 
@@ -282,7 +283,7 @@ static enum cli_exit compare(const struct migration *migration, const struct sof
         enum cli_exit code = cli_status_of(
             login_try_call(migration->login, &request, false /* is_change */, &reply, error));
         if (code != CLI_OK) {
-            km_error_set(error, "cannot read the copy to compare it: %s", error->reason);
+            km_error_amend(error, "cannot read the copy to compare it: %s", error->cause);
             return code;
         }
 
@@ -298,11 +299,11 @@ static enum cli_exit compare(const struct migration *migration, const struct sof
     if (km_metadata_find(metadata, CKA_KEY_TYPE) &&
         (differs(metadata, stored, CKA_PUBLIC_KEY_INFO) ||
          differs(metadata, stored, CKA_CHECK_VALUE)))
-        km_error_set(error, "the token has a different key with this label and id; import into "
-                            "another token");
+        km_error_set(error, "the token has a different key with this label and id" KM_REMEDY
+                            "import into another token");
     else if (!*ret_is_same)
         km_error_set(error,
-                     "the token has an object with this label and id, but with another %s; "
+                     "the token has an object with this label and id, but with another %s" KM_REMEDY
                      "import into another token",
                      km_attr_name(type));
     return CLI_OK;
@@ -330,7 +331,8 @@ static enum cli_exit find_copy(const struct migration *migration,
     if (migration->is_unreadable && has_twin(migration, object->metadata))
         return CALL_FAILURE(CLI_REFUSED, error,
                             "only its value distinguishes it from another object, and the policy "
-                            "forbids reading that; allow `export`, or rename it in SoftHSMv2");
+                            "forbids reading that" KM_REMEDY
+                            "allow `export`, or rename it in SoftHSMv2");
 
     do {
         KM_TRY(fetch_page(migration->login, &template, ret_reply, error));
@@ -390,10 +392,10 @@ static enum cli_exit check_name(const struct migration *migration, const Kml__Me
                             differs(object, other, CKA_PUBLIC_KEY_INFO);
 
             if (competes && !is_from_source(migration, other))
-                return CALL_FAILURE(
-                    CLI_REFUSED, error,
-                    "another object in the token has its %s; import into another token",
-                    km_attr_name(type));
+                return CALL_FAILURE(CLI_REFUSED, error,
+                                    "another object in the token has its %s" KM_REMEDY
+                                    "import into another token",
+                                    km_attr_name(type));
         }
     } while (reply->objects->more);
 
@@ -461,7 +463,7 @@ static enum cli_exit refuse_adopted(struct login *login, const Kmw__Object *stor
 
     return CALL_FAILURE(CLI_REFUSED, error,
                         "the token has this key only as an adopted one, which stays in its HSM and "
-                        "is in no backup; import into another token");
+                        "is in no backup" KM_REMEDY "import into another token");
 }
 
 /* Uses the copy `stored` once. If it cannot be used, `compare` remains the only proof. */
@@ -505,9 +507,9 @@ static enum cli_exit transfer(struct migration *migration, struct entry *entry,
     if (stored && migration->is_unreadable) {
         outcome->result = "unproven";
         return CALL_FAILURE(CLI_REFUSED, &outcome->error,
-                            "the token has data with this name, but the policy forbids reading "
-                            "it, so its value may differ; allow `export`, or import into another "
-                            "token");
+                            "the token has data with this name, but the policy forbids reading it, "
+                            "so its value may differ" KM_REMEDY
+                            "allow `export`, or import into another token");
     }
     if (stored) {
         outcome->result = "present";
@@ -528,7 +530,7 @@ static enum cli_exit transfer(struct migration *migration, struct entry *entry,
     KM_TRY(find_copy(migration, object, &copy, &stored, &outcome->error));
     if (!stored)
         return CALL_FAILURE(CLI_FAILED, &outcome->error,
-                            "the copy cannot be found; see `keymoot key list`");
+                            "the copy cannot be found" KM_REMEDY "see `keymoot key list`");
 
     return prove(migration, object, stored, outcome);
 }
@@ -556,7 +558,7 @@ static void add_row(struct cli_table *table, const char *file, const Kml__Metada
     cli_table_cell(table, "%s", outcome->result);
     cli_table_cell(table, "%s", outcome->proof);
     cli_table_cell(table, "%s", file);
-    cli_table_cell(table, "%s", outcome->error.reason);
+    cli_table_cell(table, "%s", KM_ERROR_TEXT(&outcome->error));
 }
 
 /* Sets `*ret_is_unavailable` if the remaining objects would fail in the same way. */
@@ -569,16 +571,17 @@ static enum cli_exit import_entry(struct migration *migration, struct entry *ent
 
     enum km_err err = softhsm_token_read(&migration->token, entry->file, &object, &outcome.error);
     if (!err && contradicts_public_key(migration, object.metadata))
-        err = km_fail(&outcome.error, KM_ERR_CORRUPT,
-                      "it does not match the public key with its label and id; use another copy "
-                      "of the token, or delete that public key in SoftHSMv2 if it is wrong");
+        err = km_fail(
+            &outcome.error, KM_ERR_CORRUPT,
+            "it does not match the public key with its label and id" KM_REMEDY
+            "use another copy of the token, or delete that public key in SoftHSMv2 if it is wrong");
     if (!err)
         code = transfer(migration, entry, &object, &outcome);
 
     *ret_is_unavailable = code != CLI_OK && login_is_unavailable(&outcome.error);
     entry->is_left_out = code != CLI_OK;
     if (code == CLI_OK) {
-        outcome.error.reason[0] = '\0';
+        outcome.error.cause[0] = '\0';
         if (migration->is_unreadable)
             log_object(KM_LOG_WARN, entry->file, object.metadata,
                        "the policy forbids reading its value, so that cannot be compared with the "
@@ -587,7 +590,7 @@ static enum cli_exit import_entry(struct migration *migration, struct entry *ent
             log_object(KM_LOG_WARN, entry->file, object.metadata, object.warning);
     } else {
         outcome.proof = "";
-        log_object(KM_LOG_ERROR, entry->file, object.metadata, outcome.error.reason);
+        log_object(KM_LOG_ERROR, entry->file, object.metadata, KM_ERROR_TEXT(&outcome.error));
     }
 
     add_row(migration->table, entry->file, object.metadata, &outcome);
@@ -614,10 +617,11 @@ static enum cli_exit import_all(struct migration *migration)
 
     cli_table_print(migration->table);
     if (result != CLI_OK)
-        return KM_LOG_FAILURE(result,
-                              "%zu of %zu objects %s missing or unproven; keep the SoftHSMv2 "
-                              "token, remove the causes above and repeat the command",
-                              n - n_done, n, migration->is_dry_run ? "would be" : "are");
+        return KM_LOG_FAILURE(
+            result,
+            "%zu of %zu objects %s missing or unproven" KM_REMEDY
+            "keep the SoftHSMv2 token, remove the causes above and repeat the command",
+            n - n_done, n, migration->is_dry_run ? "would be" : "are");
 
     if (migration->is_dry_run)
         printf("%zu of %zu objects can be imported. Nothing was changed.\n", n_done, n);

@@ -267,8 +267,8 @@ static enum cli_exit list_all_tokens(struct listing *listing)
     /* Trying one PIN on every token would lock this identity out of the others. */
     if (tokens->n_tokens > 1 && cluster_has_role(client, KM_ROLE_CLIENT) &&
         login_pin_file(cli_options.pin_file))
-        return KM_LOG_FAILURE(CLI_USAGE, "this identity sees several tokens; use --token to name "
-                                         "the one that the PIN file is for");
+        return KM_LOG_FAILURE(CLI_USAGE, "this identity sees several tokens" KM_REMEDY
+                                         "use --token to name the one that the PIN file is for");
 
     for (size_t i = 0; i < tokens->n_tokens; i++) {
         enum cli_exit code = list_token(listing, client, tokens->tokens[i]);
@@ -329,7 +329,8 @@ static enum cli_exit run(struct listing *listing)
     if (code == CLI_OK && listing->n_matches == 0 &&
         (selector->label || selector->id || selector->object))
         code = KM_LOG_FAILURE(CLI_NOT_FOUND,
-                              "no %s that this identity can see matches; see `keymoot %s list`",
+                              "no %s that this identity can see matches" KM_REMEDY
+                              "see `keymoot %s list`",
                               listing->is_noncompliant ? "key or secret" : kind, kind);
     if (code == CLI_OK && listing->prefix && listing->n_rows == 0)
         code = secret_refuse_prefix(listing->prefix);
@@ -391,7 +392,8 @@ static enum cli_exit list_expiring(struct listing *listing, const char *before)
     const bool is_named = listing->selector.label || key_selects_version(&listing->selector);
 
     if (listing->is_json_lines)
-        return KM_LOG_FAILURE(CLI_USAGE, "--json-lines is unsorted; use --expiring with --json");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--json-lines is unsorted" KM_REMEDY "use --expiring with --json");
     if (!read_deadline(before, &list.before_ms))
         return CLI_USAGE;
 
@@ -411,7 +413,8 @@ static enum cli_exit list_expiring(struct listing *listing, const char *before)
 
     expiry_list_print(&list);
     if (code == CLI_OK && cluster_code != CLI_OK)
-        return KM_LOG_FAILURE(cluster_code, "the list is incomplete; see `keymoot doctor`");
+        return KM_LOG_FAILURE(cluster_code,
+                              "the list is incomplete" KM_REMEDY "see `keymoot doctor`");
     return code;
 }
 

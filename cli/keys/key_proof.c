@@ -20,8 +20,8 @@
 static enum cli_exit fail_proof(struct km_error *error)
 {
     return CALL_FAILURE(CLI_FAILED, error,
-                        "the key in the cluster gives other results than the original; keep the "
-                        "original, and check the servers' back end");
+                        "the key in the cluster gives other results than the original" KM_REMEDY
+                        "keep the original, and check the servers' back end");
 }
 
 static const char *aes_name(ProtobufCBinaryData value, const char *mode, char ret[CIPHER_NAME_SIZE])

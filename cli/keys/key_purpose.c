@@ -73,7 +73,8 @@ enum cli_exit key_stated_usage(const struct key_bundle *bundle, CK_KEY_TYPE type
     }
 
     if (purposes != 0 && has_choice && len == 0)
-        return KM_LOG_FAILURE(CLI_USAGE, "the input states a purpose that this type of key cannot "
-                                         "have; choose one with --usage");
+        return KM_LOG_FAILURE(
+            CLI_USAGE, "the input states a purpose that this type of key cannot have" KM_REMEDY
+                       "choose one with --usage");
     return CLI_OK;
 }

@@ -92,8 +92,8 @@ static const Kmw__KeyInfo *change(struct command *command, ProtobufCMessage *bod
         return version;
 
     cli_exit(KM_LOG_FAILURE(code == CLI_OK ? CLI_FAILED : code,
-                            "the change was made, but version %u cannot be shown; see `keymoot key "
-                            "show`",
+                            "the change was made, but version %u cannot be shown" KM_REMEDY
+                            "see `keymoot key show`",
                             number));
 }
 
@@ -317,8 +317,8 @@ static enum cli_exit rotate(struct command *command)
     print_rotation(command, version);
     if (command->promotes && version->is_prepared && needs_promotion(command))
         return KM_LOG_FAILURE(CLI_REFUSED,
-                              "version %u was not promoted; see Staged rotation in "
-                              "docs/reference/rotation.md",
+                              "version %u was not promoted" KM_REMEDY
+                              "see Staged rotation in docs/reference/rotation.md",
                               version->key_version);
     return CLI_OK;
 }
@@ -390,8 +390,9 @@ static enum cli_exit promote(struct command *command)
     if (command->version == 0)
         command->version = version_to_promote(command->before);
     if (command->version == 0)
-        return KM_LOG_FAILURE(CLI_REFUSED, "the key has no prepared version; run `keymoot key "
-                                           "rotate`, or name a version with --version");
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "the key has no prepared version" KM_REMEDY
+                              "run `keymoot key rotate`, or name a version with --version");
 
     Kmw__Key key = key_reference(command->before->key->series, command->version);
 
@@ -465,8 +466,8 @@ static enum cli_exit retire(struct command *command)
     KM_TRY(check_name(command));
     if (key_find_version(command->before, command->version)->is_current)
         return KM_LOG_FAILURE(CLI_REFUSED,
-                              "version %u is the current version; rotate the key or promote "
-                              "another version first",
+                              "version %u is the current version" KM_REMEDY
+                              "rotate the key or promote another version first",
                               command->version);
 
     confirm_retirement(command);

@@ -36,7 +36,8 @@ static void check_file(bool is_ok)
 {
     if (!is_ok)
         cli_exit(KM_LOG_FAILURE(CLI_FAILED,
-                                "cannot sort the keys in %s: %s; set TMPDIR, or use --json-lines",
+                                "cannot sort the keys in %s: %s" KM_REMEDY
+                                "set TMPDIR, or use --json-lines",
                                 directory(), strerror(errno)));
 }
 

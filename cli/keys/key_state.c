@@ -99,20 +99,21 @@ static enum cli_exit check_selection(const struct key_selector *selector, struct
 
     if (list->n == 0 && selector->wants_secrets)
         return KM_LOG_FAILURE(CLI_NOT_FOUND,
-                              "token '%s' has no such secret; see `keymoot secret list`",
+                              "token '%s' has no such secret" KM_REMEDY "see `keymoot secret list`",
                               cli_options.token);
     if (list->n == 0)
-        return KM_LOG_FAILURE(CLI_NOT_FOUND,
-                              "token '%s' has no such key; %s, or use --fingerprint if the "
-                              "key's objects may have been renamed or destroyed",
-                              cli_options.token, key_explain_no_match(selector, cli_options.token));
+        return KM_LOG_FAILURE(
+            CLI_NOT_FOUND,
+            "token '%s' has no such key" KM_REMEDY
+            "%s, or use --fingerprint if the key's objects may have been renamed or destroyed",
+            cli_options.token, key_explain_no_match(selector, cli_options.token));
 
     if (!selector->object && list->n == 1 && has_only_public_keys(list) &&
         list->keys[0]->is_trusted)
         return KM_LOG_FAILURE(
             CLI_REFUSED,
-            "this names only a trusted public key, so nothing was changed; to stop exports to it, "
-            "use --object with the value from `keymoot key list --json`");
+            "this names only a trusted public key, so nothing was changed" KM_REMEDY
+            "to stop exports to it, use --object with the value from `keymoot key list --json`");
 
     if (gather_versions(list, newest_version(list)->series, 0 /* all */) != list->n)
         problem = "this names more than one key";
@@ -122,12 +123,11 @@ static enum cli_exit check_selection(const struct key_selector *selector, struct
         return CLI_OK;
 
     key_print(list->keys, list->n, cli_options.is_json);
-    km_log(
-        KM_LOG_ERROR,
-        "%s, so nothing was changed; use --fingerprint or --object with the value that "
-        "`keymoot key list --json` shows for the private or secret key (any client can relabel a "
-        "public key without a PIN)",
-        problem);
+    km_log(KM_LOG_ERROR,
+           "%s, so nothing was changed" KM_REMEDY
+           "use --fingerprint or --object with the value that `keymoot key list --json` shows for "
+           "the private or secret key (any client can relabel a public key without a PIN)",
+           problem);
     return CLI_REFUSED;
 }
 
@@ -258,7 +258,7 @@ static enum cli_exit change(const Kmw__TokenInfo *token, const struct options *o
     if (done->n_keys == 0 && body.n_ids == 0)
         return KM_LOG_FAILURE(
             CLI_FAILED,
-            "the state is recorded, but no object on the token has this fingerprint now; "
+            "the state is recorded, but no object on the token has this fingerprint now" KM_REMEDY
             "check it against `keymoot key list --json`");
     return CLI_OK;
 }
@@ -374,9 +374,8 @@ static enum cli_exit run(struct options *opt, Kmw__KeyState state)
 
     if (has_attributes + (selector->fingerprint != NULL) + (opt->secret != NULL) != 1)
         return KM_LOG_FAILURE(
-            CLI_USAGE,
-            "select a key either with a label, --id or --object, or with --fingerprint alone, "
-            "or a secret with --secret alone; see `keymoot key list`");
+            CLI_USAGE, "select a key either with a label, --id or --object, or with --fingerprint "
+                       "alone, or a secret with --secret alone" KM_REMEDY "see `keymoot key list`");
     if (opt->version > 0 && opt->has_all_versions)
         return KM_LOG_FAILURE(CLI_USAGE, KEY_VERSION_OPTIONS_CONFLICT);
 
@@ -388,10 +387,10 @@ static enum cli_exit run(struct options *opt, Kmw__KeyState state)
     struct km_client *client = cluster_connect();
 
     if (cluster_has_role(client, KM_ROLE_CLIENT))
-        return KM_LOG_FAILURE(CLI_DENIED,
-                              "the role client may not change a key's state; use --config with an "
-                              "officer's certificate, or retire an old version with `keymoot key "
-                              "revoke --deactivated --process` and --version");
+        return KM_LOG_FAILURE(
+            CLI_DENIED, "the role client may not change a key's state" KM_REMEDY
+                        "use --config with an officer's certificate, or retire an old version with "
+                        "`keymoot key revoke --deactivated --process` and --version");
 
     body.state = state;
     body.may_process = opt->may_process;

@@ -45,7 +45,8 @@ Kml__Metadata *key_describe(const EVP_PKEY *given, CK_OBJECT_CLASS class)
         return metadata;
 
     km_log(KM_LOG_ERROR,
-           "the type or curve of this %s key is not supported; see docs/reference/mechanisms.md",
+           "the type or curve of this %s key is not supported" KM_REMEDY
+           "see docs/reference/mechanisms.md",
            EVP_PKEY_get0_type_name(pkey));
     kml__metadata__free_unpacked(metadata, NULL);
     return NULL;
@@ -108,7 +109,8 @@ enum cli_exit key_wrapping_find(struct login *login, CK_OBJECT_CLASS class,
     }
 
     return KM_LOG_FAILURE(CLI_USAGE,
-                          "key '%s' does not allow %s; see --help for the values of --wrapping "
-                          "(rsa-oaep-* needs a key with --mechanisms rsa-pkcs-oaep)",
+                          "key '%s' does not allow %s" KM_REMEDY
+                          "see --help for the values of --wrapping (rsa-oaep-* needs a key with "
+                          "--mechanisms rsa-pkcs-oaep)",
                           wrapping->label, wrapping->method ? wrapping->method : "wrapping");
 }

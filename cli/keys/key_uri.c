@@ -124,10 +124,11 @@ static enum cli_exit print_uri(const struct uri_options *opt, const Kmw__KeyInfo
     bool has_id = opt->version != 0 || key_selects_version(&opt->selector) || !has_whole_label(key);
 
     if (has_id && key->cka_id.len == 0)
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "version %u has no CKA_ID, so no URI names only that version; select "
-                              "the current version with its label alone",
-                              key->key_version);
+        return KM_LOG_FAILURE(
+            CLI_REFUSED,
+            "version %u has no CKA_ID, so no URI names only that version" KM_REMEDY
+            "select the current version with its label alone",
+            key->key_version);
     if (opt->is_pem && key->class_ != CKO_PRIVATE_KEY)
         return KM_LOG_FAILURE(CLI_REFUSED, "--pem is for private keys, but this is a %s key",
                               object_class_name(key->class_));
@@ -166,7 +167,8 @@ static unsigned require_certified_version(const Kmw__KeyShowReply *show, const c
             number = show->versions[i]->key_version;
 
     if (number == 0)
-        cli_exit(KM_LOG_FAILURE(CLI_REFUSED, "%s is for another key; check the path", path));
+        cli_exit(
+            KM_LOG_FAILURE(CLI_REFUSED, "%s is for another key" KM_REMEDY "check the path", path));
     return number;
 }
 
@@ -176,7 +178,7 @@ static enum cli_exit run(struct uri_options *opt)
     struct stat status;
 
     if (opt->out && !opt->is_pem)
-        return KM_LOG_FAILURE(CLI_USAGE, "--out writes a key file; add --pem");
+        return KM_LOG_FAILURE(CLI_USAGE, "--out writes a key file" KM_REMEDY "add --pem");
     if (opt->certificate && opt->version > 0)
         return KM_LOG_FAILURE(CLI_USAGE, "give either --certificate or --version");
 

@@ -52,15 +52,16 @@ bool secret_copy_field(const char *name, const struct secret_value *value, const
                        struct km_secret *ret)
 {
     if (!value->has_fields)
-        return KM_LOG_FAILURE(false, "secret '%s' has no fields; leave out the field", name);
+        return KM_LOG_FAILURE(false, "secret '%s' has no fields" KM_REMEDY "leave out the field",
+                              name);
 
     json_auto_t *fields =
         json_loadb((const char *)value->bytes.data, value->bytes.len, JSON_ALLOW_NUL, NULL);
     const json_t *json = json_object_get(fields, field);
     if (!json)
-        return KM_LOG_FAILURE(false,
-                              "version %u of secret '%s' has no field '%s'; check its spelling",
-                              value->version, name, field);
+        return KM_LOG_FAILURE(
+            false, "version %u of secret '%s' has no field '%s'" KM_REMEDY "check its spelling",
+            value->version, name, field);
     return copy_json(json, ret);
 }
 
@@ -107,7 +108,8 @@ static enum cli_exit write_standard_output(const char *data, size_t len)
     bool is_terminal = isatty(STDOUT_FILENO);
 
     if (is_terminal && !is_safe_for_terminal(data, len))
-        return KM_LOG_FAILURE(CLI_FAILED, "the value is not printable text; use --out or a pipe");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "the value is not printable text" KM_REMEDY "use --out or a pipe");
     if (!km_file_write_all(STDOUT_FILENO, data, len))
         return KM_LOG_FAILURE(CLI_FAILED, "cannot write to standard output: %s", strerror(errno));
 
@@ -209,8 +211,8 @@ static void status_cell(struct cli_table *table, const struct secret_entry *entr
 enum cli_exit secret_refuse_prefix(const char *prefix)
 {
     return KM_LOG_FAILURE(CLI_NOT_FOUND,
-                          "no secret that this identity can see begins with '%s'; see `keymoot "
-                          "secret list`",
+                          "no secret that this identity can see begins with '%s'" KM_REMEDY
+                          "see `keymoot secret list`",
                           prefix);
 }
 
@@ -367,10 +369,9 @@ static enum cli_exit confirm_destruction(struct login *login, const struct destr
     KM_TRY(fetch_versions(login, options->name, &reply));
 
     if (options->version != 0 && !key_find_version(reply->key_show, options->version))
-        return KM_LOG_FAILURE(CLI_NOT_FOUND,
-                              "secret '%s' has no version %u; see `keymoot secret "
-                              "history`",
-                              options->name, options->version);
+        return KM_LOG_FAILURE(
+            CLI_NOT_FOUND, "secret '%s' has no version %u" KM_REMEDY "see `keymoot secret history`",
+            options->name, options->version);
 
     const struct last_use use = last_use_fetch_versions(login, reply->key_show, options->version);
 

@@ -46,11 +46,12 @@ static enum cli_exit read_terminal(struct km_secret *ret)
 
     if (km_pin_read("terminal:value", ret, NULL) != KM_OK ||
         km_pin_read("terminal:value again", &again, NULL) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "no value was entered; nothing was stored");
+        return KM_LOG_FAILURE(CLI_FAILED, "no value was entered" KM_REMEDY "nothing was stored");
     if (ret->len > TYPED_MAX)
-        return KM_LOG_FAILURE(CLI_FAILED, "the value is too long for the prompt; use --in");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "the value is too long for the prompt" KM_REMEDY "use --in");
     if (!km_secret_equal(ret, &again))
-        return KM_LOG_FAILURE(CLI_FAILED, "the two entries differ; nothing was stored");
+        return KM_LOG_FAILURE(CLI_FAILED, "the two entries differ" KM_REMEDY "nothing was stored");
     return CLI_OK;
 }
 
@@ -61,9 +62,9 @@ static enum cli_exit check_fields(const struct km_secret *value)
         json_loadb((const char *)value->data, value->len, JSON_REJECT_DUPLICATES, NULL);
 
     if (!json_is_object(fields))
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "--fields needs a JSON object without duplicate names, and with "
-                              "integers of at most 63 bits; give larger ones as strings");
+        return KM_LOG_FAILURE(CLI_FAILED, "--fields needs a JSON object without duplicate names, "
+                                          "and with integers of at most 63 bits" KM_REMEDY
+                                          "give larger ones as strings");
     return CLI_OK;
 }
 

@@ -16,7 +16,7 @@
 #define SOFTHSM_FILE_MAX (1024 * 1024) /* bytes */
 #define SOFTHSM_KEY_LEN 32             /* bytes of the AES key that encrypts private objects */
 
-#define SOFTHSM_DAMAGED "it is damaged (%s); use another copy of the token"
+#define SOFTHSM_DAMAGED "it is damaged (%s)" KM_REMEDY "use another copy of the token"
 
 /* The attributes of one file, in wire form. It points into itself, so it must not be copied. */
 struct softhsm_file {

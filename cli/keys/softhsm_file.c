@@ -227,7 +227,8 @@ enum km_err softhsm_file_unlock(struct softhsm_file *token, const struct km_secr
     if (!decrypt(&key, &text) || text.len != KEY_MAGIC_LEN + SOFTHSM_KEY_LEN ||
         memcmp(text.data, KEY_MAGIC, KEY_MAGIC_LEN) != 0)
         return km_fail(error, KM_ERR_DENIED,
-                       "the PIN does not open it; give the user PIN of the SoftHSMv2 token");
+                       "the PIN does not open it" KM_REMEDY
+                       "give the user PIN of the SoftHSMv2 token");
 
     memcpy(key.data, text.data + KEY_MAGIC_LEN, SOFTHSM_KEY_LEN);
     *ret = km_secret_take(&key);

@@ -90,12 +90,13 @@ static enum km_err check_attr(const Kmw__Attr *attr, struct km_error *error)
 {
     if (!km_attr_name(attr->type))
         return km_fail(error, KM_ERR_UNSUPPORTED,
-                       "it has the unknown attribute 0x%" PRIx64 ", which may restrict it; if the "
-                       "file is damaged, use another copy of the token",
+                       "it has the unknown attribute 0x%" PRIx64 ", which may restrict it" KM_REMEDY
+                       "if the file is damaged, use another copy of the token",
                        attr->type);
     if (!km_attr_is_valid(attr->type, attr->value.data, attr->value.len))
         return km_fail(error, KM_ERR_UNSUPPORTED,
-                       "its %s is malformed or longer than 64 KiB; correct it in SoftHSMv2",
+                       "its %s is malformed or longer than 64 KiB" KM_REMEDY
+                       "correct it in SoftHSMv2",
                        km_attr_name(attr->type));
 
     return KM_OK;
@@ -195,7 +196,8 @@ static CK_RV describe_secret(struct softhsm_object *object, struct km_error *err
 static enum km_err describe_key(struct softhsm_object *object, struct km_error *error)
 {
     const Kml__Metadata *metadata = object->metadata;
-    struct km_error cause = {.reason = "the key is invalid; use another copy of the token"};
+    struct km_error cause = {.cause = "the key is invalid",
+                             .remedy = "use another copy of the token"};
     CK_RV rv = metadata->class_ == CKO_SECRET_KEY ? describe_secret(object, &cause)
                                                   : describe_asymmetric(object, &cause);
 
@@ -237,9 +239,10 @@ static enum km_err build_metadata(struct softhsm_object *object, struct km_error
     if (!is_complete(object))
         return km_fail(error, KM_ERR_CORRUPT, SOFTHSM_DAMAGED, "attributes are missing");
     if (!is_supported(object->metadata))
-        return km_fail(error, KM_ERR_UNSUPPORTED,
-                       "keymoot lacks this type of object; replace it, and see \"Differences from "
-                       "SoftHSMv2\" in docs/reference/migration.md");
+        return km_fail(
+            error, KM_ERR_UNSUPPORTED,
+            "keymoot lacks this type of object" KM_REMEDY
+            "replace it, and see \"Differences from SoftHSMv2\" in docs/reference/migration.md");
 
     KM_TRY(take_attrs(object, error));
     if (object->metadata->class_ == CKO_DATA)

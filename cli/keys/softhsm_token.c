@@ -31,7 +31,8 @@ static const char *join(const char *directory, const char *name, char ret[PATH_M
 
 static enum km_err fail_reading(struct km_error *error)
 {
-    return km_fail(error, KM_ERR_IO, "it cannot be read (%s); run this as the token's owner",
+    return km_fail(error, KM_ERR_IO,
+                   "it cannot be read (%s)" KM_REMEDY "run this as the token's owner",
                    strerror(errno));
 }
 
@@ -55,7 +56,8 @@ static enum km_err read_file(const char *directory, const char *name, struct km_
         return fail_reading(error);
     if (!S_ISREG(status.st_mode) || status.st_size == 0 || status.st_size > SOFTHSM_FILE_MAX)
         return km_fail(error, KM_ERR_CORRUPT,
-                       "it is not a file of 1 byte to 1 MiB; use another copy of the token");
+                       "it is not a file of 1 byte to 1 MiB" KM_REMEDY
+                       "use another copy of the token");
     if (km_secret_new(ret, (size_t)status.st_size) != KM_OK)
         return km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY);
 
@@ -74,14 +76,17 @@ static enum km_err check_directory(const char *directory, struct km_error *error
     if (km_file_exists(join(directory, TOKEN_FILE, path)))
         return KM_OK;
     if (km_file_exists(join(directory, DATABASE_FILE, path)))
-        return km_fail(error, KM_ERR_UNSUPPORTED,
-                       "it is an SQLite database, and only SoftHSMv2's file store can be "
-                       "imported; see \"Tokens in SQLite\" in docs/reference/migration.md");
+        return km_fail(
+            error, KM_ERR_UNSUPPORTED,
+            "it is an SQLite database, and only SoftHSMv2's file store can be imported" KM_REMEDY
+            "see \"Tokens in SQLite\" in docs/reference/migration.md");
 
-    return km_fail(error, KM_ERR_NOT_FOUND,
-                   "it has no " TOKEN_FILE "; name the directory of one SoftHSMv2 token, which "
-                   "`grep -r LABEL --include " TOKEN_FILE " %s` finds",
-                   directory);
+    return km_fail(
+        error, KM_ERR_NOT_FOUND,
+        "it has no " TOKEN_FILE KM_REMEDY
+        "name the directory of one SoftHSMv2 token, which `grep -r LABEL --include " TOKEN_FILE
+        " %s` finds",
+        directory);
 }
 
 static void file_fini(struct softhsm_file *file)

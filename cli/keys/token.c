@@ -39,7 +39,8 @@ static enum cli_exit create(const struct create_options *opt)
 
     /* The application could otherwise erase the token. */
     if (km_secret_equal(&token.so_pin, &token.user_pin))
-        return KM_LOG_FAILURE(CLI_FAILED, "the user PIN equals the SO PIN; choose two PINs");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "the user PIN equals the SO PIN" KM_REMEDY "choose two PINs");
 
     KM_TRY(new_token_create(&token, stdout));
     km_result_set("token=%s owner=%s slot=%" PRIu64 " changed=%d", opt->label, opt->owner,
@@ -64,10 +65,11 @@ static enum cli_exit accept_existing(const struct create_options *opt, const Kmw
 {
     /* A client that has created the token itself also knows the SO PIN. */
     if (strcmp(token->owner, opt->owner) != 0 || !token->is_from_officer)
-        return KM_LOG_FAILURE(CLI_CONFLICT,
-                              "another token has this label, and no officer created it for %s; "
-                              "choose a different one, or see `keymoot token list`",
-                              opt->owner);
+        return KM_LOG_FAILURE(
+            CLI_CONFLICT,
+            "another token has this label, and no officer created it for %s" KM_REMEDY
+            "choose a different one, or see `keymoot token list`",
+            opt->owner);
 
     /* The file with the SO PIN may be in offline storage by now, so check only the other. */
     KM_TRY(check_pin_file(opt->label, opt->user_pin_file));

@@ -37,7 +37,8 @@ static bool is_officer(void)
 static enum cli_exit fetch_as_officer(const char *option, struct trash_list *ret)
 {
     if (!is_officer())
-        return KM_LOG_FAILURE(CLI_DENIED, "%s needs the role officer; check --config", option);
+        return KM_LOG_FAILURE(CLI_DENIED, "%s needs the role officer" KM_REMEDY "check --config",
+                              option);
     return trash_fetch(ret);
 }
 
@@ -279,10 +280,11 @@ static enum cli_exit bring_back(struct trash_list *list, const char *new_label, 
 
     KM_TRY(find_token(&reply, &job.token));
     if (job.token.len == 0)
-        return KM_LOG_FAILURE(CLI_NOT_FOUND,
-                              "no token has the label '%s' now; create it again with `keymoot "
-                              "token create`, and repeat this command",
-                              cli_options.token);
+        return KM_LOG_FAILURE(
+            CLI_NOT_FOUND,
+            "no token has the label '%s' now" KM_REMEDY
+            "create it again with `keymoot token create`, and repeat this command",
+            cli_options.token);
 
     qsort(list->objects, list->n, sizeof(*list->objects), compare_for_restore);
     KM_TRY(leave_out_refused(&job));
@@ -322,8 +324,8 @@ enum cli_exit trash_cancel_key(const struct key_selector *selector, unsigned ver
     /* All versions of a secret belong to its name, and have different numbers. */
     if (n_keys > 1 && !selector->wants_secrets) {
         trash_print(&list);
-        return KM_LOG_FAILURE(CLI_REFUSED, "%zu destroyed keys match; select one with --object",
-                              n_keys);
+        return KM_LOG_FAILURE(
+            CLI_REFUSED, "%zu destroyed keys match" KM_REMEDY "select one with --object", n_keys);
     }
 
     return bring_back(&list, new_label, true /* is_one_key */);
@@ -344,8 +346,8 @@ enum cli_exit trash_cancel_token(const char *time)
 
     if (list.n == 0)
         return KM_LOG_FAILURE(CLI_NOT_FOUND,
-                              "no objects that were destroyed with token '%s'%s remain; see "
-                              "`keymoot key list --destroyed`",
+                              "no objects that were destroyed with token '%s'%s remain" KM_REMEDY
+                              "see `keymoot key list --destroyed`",
                               cli_options.token, time ? " at that time" : "");
 
     km_format_time(list.objects[0].listed->destroyed_ms, text);
@@ -353,8 +355,8 @@ enum cli_exit trash_cancel_token(const char *time)
     if (strcmp(text, earliest) != 0) {
         trash_print(&list);
         return KM_LOG_FAILURE(CLI_REFUSED,
-                              "token '%s' was destroyed several times; select one with "
-                              "--destroyed-at, such as %s",
+                              "token '%s' was destroyed several times" KM_REMEDY
+                              "select one with --destroyed-at, such as %s",
                               cli_options.token, text);
     }
 
@@ -448,14 +450,15 @@ enum cli_exit trash_erase_key(const struct key_selector *selector, unsigned vers
 
     KM_TRY(find_waiting(selector, version, &is_waiting));
     if (is_waiting)
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "the %s's class has a waiting period, which nobody can shorten; "
-                              "`keymoot %s list` shows when it will be erased",
-                              kind, kind);
+        return KM_LOG_FAILURE(
+            CLI_REFUSED,
+            "the %s's class has a waiting period, which nobody can shorten" KM_REMEDY
+            "`keymoot %s list` shows when it will be erased",
+            kind, kind);
 
     return KM_LOG_FAILURE(CLI_NOT_FOUND,
-                          "no such %s of token '%s' is destroyed and not yet erased; destroy it "
-                          "first, or see `keymoot key list --destroyed`",
+                          "no such %s of token '%s' is destroyed and not yet erased" KM_REMEDY
+                          "destroy it first, or see `keymoot key list --destroyed`",
                           kind, cli_options.token);
 }
 
@@ -466,8 +469,8 @@ enum cli_exit trash_erase_token(void)
     KM_TRY(fetch_as_officer("--erase", &list));
     if (list.n == 0)
         return KM_LOG_FAILURE(CLI_NOT_FOUND,
-                              "no object of token '%s' is destroyed and not yet erased; see "
-                              "`keymoot key list --destroyed`",
+                              "no object of token '%s' is destroyed and not yet erased" KM_REMEDY
+                              "see `keymoot key list --destroyed`",
                               cli_options.token);
     return erase(&list);
 }

@@ -332,8 +332,9 @@ enum cli_exit trash_list_command(const struct key_selector *selector, bool is_js
     if (list.n == 0 && cli_options.token)
         cluster_require_token(cluster_connect(), cli_options.token);
     if (list.n == 0 && (selector->label || key_selects_version(selector)))
-        return KM_LOG_FAILURE(CLI_NOT_FOUND, "no destroyed object that this identity can see "
-                                             "matches; see `keymoot key list --destroyed`");
+        return KM_LOG_FAILURE(CLI_NOT_FOUND,
+                              "no destroyed object that this identity can see matches" KM_REMEDY
+                              "see `keymoot key list --destroyed`");
 
     struct cli_table *table = new_table(&list, list.n, cli_options.is_json || is_json_lines);
 

@@ -81,7 +81,8 @@ static enum cli_exit add_alt_name(struct job *job, const char *host)
             CLI_USAGE, "invalid --host '%s': expected a DNS name or an IP address, without a port",
             host);
     if (len + sizeof(address) > sizeof(job->alt_names))
-        return KM_LOG_FAILURE(CLI_USAGE, "there are too many names; give fewer --host options");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "there are too many names" KM_REMEDY "give fewer --host options");
 
     snprintf(job->alt_names + len, sizeof(job->alt_names) - len, "%s%s:%s", len > 0 ? "," : "",
              is_ip ? "IP" : "DNS", host);
@@ -127,19 +128,20 @@ static enum km_err open_ca(struct job *job, struct km_error *error)
     KM_TRY(pki_paths_init(&paths, job->ca_dir, "ca", error));
     if (!km_file_exists(paths.cert) && job->hosts.n == 0)
         return km_fail(error, KM_ERR_IO,
-                       "%s does not exist; check --ca-dir, or first issue a gateway's certificate "
-                       "with --host",
+                       "%s does not exist" KM_REMEDY
+                       "check --ca-dir, or first issue a gateway's certificate with --host",
                        paths.cert);
     if (!km_file_exists(paths.cert))
         KM_TRY(create_ca(job->ca_dir, &paths, error));
 
     KM_TRY(pki_ca_read(job->ca_dir, &job->ca, error));
     if (job->ca.cluster[0] != '\0')
-        return km_fail(error, KM_ERR_CONF, "%s is the CA of a cluster; give KMIP another --ca-dir",
+        return km_fail(error, KM_ERR_CONF,
+                       "%s is the CA of a cluster" KM_REMEDY "give KMIP another --ca-dir",
                        paths.cert);
     if ((int)job->days > pki_days_left(job->ca.cert))
-        return km_fail(error, KM_ERR_CONF, "%s expires in %d days; give fewer --days", paths.cert,
-                       pki_days_left(job->ca.cert));
+        return km_fail(error, KM_ERR_CONF, "%s expires in %d days" KM_REMEDY "give fewer --days",
+                       paths.cert, pki_days_left(job->ca.cert));
 
     strcpy(job->ca.cluster, ORGANIZATION);
     return KM_OK;
@@ -180,9 +182,11 @@ static enum km_err write_file(const struct job *job, const struct file *file,
         km_check_allocation(PEM_write_bio_X509(pem, job->ca.cert) == 1);
 
     if (snprintf(path, sizeof(path), "%s/%s", job->out, file->name) >= (int)sizeof(path))
-        return km_fail(error, KM_ERR_ARG, "the path of --out is too long; choose another");
+        return km_fail(error, KM_ERR_ARG,
+                       "the path of --out is too long" KM_REMEDY "choose another");
     if (km_file_exists(path))
-        return km_fail(error, KM_ERR_EXISTS, "%s exists already; choose another --out", path);
+        return km_fail(error, KM_ERR_EXISTS, "%s exists already" KM_REMEDY "choose another --out",
+                       path);
 
     const ProtobufCBinaryData text = identity_bio_bytes(pem);
     KM_TRY(km_file_write(path, (file->parts & KEY) ? 0600 : 0644, text.data, text.len,
@@ -251,7 +255,7 @@ enum cli_exit cli_kmip_issue(void)
     if (!km_is_name(job.name))
         return KM_LOG_FAILURE(CLI_USAGE, "invalid name '%s': expected " KM_NAME_SYNTAX, job.name);
     if (job.csr && job.hosts.n > 0)
-        return KM_LOG_FAILURE(CLI_USAGE, "--csr is only for clients; omit it or --host");
+        return KM_LOG_FAILURE(CLI_USAGE, "--csr is only for clients" KM_REMEDY "omit it or --host");
     if (!job.out)
         job.out = job.name;
 

@@ -84,8 +84,8 @@ static enum km_err prompt(const char *name, struct km_secret *ret, struct km_err
     if (may_prompt && pin_read(name, NULL /* the terminal */, ret, NULL) == KM_OK)
         return KM_OK;
     return km_fail(error, KM_ERR_CONF,
-                   "cannot get the %s; type it at a terminal, or name a file or env:VARIABLE "
-                   "in " VARIABLE,
+                   "cannot get the %s" KM_REMEDY
+                   "type it at a terminal, or name a file or env:VARIABLE in " VARIABLE,
                    name);
 }
 
@@ -102,8 +102,8 @@ static enum km_err check_outside(const char *source, const char *directory, stru
         return KM_OK;
 
     return km_fail(error, KM_ERR_CONF,
-                   VARIABLE " names %s, which a thief would get with the server's keys; shred it, "
-                            "and use a pipe, env:VARIABLE or a file on another disk",
+                   VARIABLE " names %s, which a thief would get with the server's keys" KM_REMEDY
+                            "shred it, and use a pipe, env:VARIABLE or a file on another disk",
                    source);
 }
 
@@ -149,7 +149,8 @@ static enum km_err read_new_passphrase(const char *what, struct km_secret *ret,
     KM_TRY(prompt(name, ret, error));
     KM_TRY(prompt("same passphrase again", &again, error));
     if (!km_secret_equal(ret, &again))
-        return km_fail(error, KM_ERR_CONF, "the two passphrases differ; repeat this command");
+        return km_fail(error, KM_ERR_CONF,
+                       "the two passphrases differ" KM_REMEDY "repeat this command");
     return KM_OK;
 }
 
@@ -165,8 +166,9 @@ static enum km_err choose_passphrase(const char *what, struct km_error *error)
     KM_TRY(pin_make_new("passphrase", pin_get_variable(VARIABLE), &passphrase, error));
     if (passphrase.len < PASSPHRASE_MIN)
         return km_fail(error, KM_ERR_CONF,
-                       "the passphrase for %s is too short; choose at least %d characters", what,
-                       PASSPHRASE_MIN);
+                       "the passphrase for %s is too short" KM_REMEDY
+                       "choose at least %d characters",
+                       what, PASSPHRASE_MIN);
 
     chosen = km_secret_take(&passphrase);
     return KM_OK;
@@ -278,13 +280,14 @@ static enum km_err decrypt(const char *path, struct km_secret *content, struct k
         return KM_OK;
 
     enum km_err err = enter_passphrase(path, error);
-    if (err && hardware.reason[0] != '\0')
+    if (err && hardware.cause[0] != '\0')
         return km_fail(error, err,
-                       "%s, or give the key's passphrase; on a new server, run `keymoot master-key "
-                       "protect`",
-                       hardware.reason);
+                       "%s, or give the key's passphrase" KM_REMEDY
+                       "on a new server, run `keymoot master-key protect`",
+                       hardware.cause);
     if (!err && !try_entered(content))
-        return km_fail(error, KM_ERR_DENIED, "cannot decrypt %s; check its passphrase", path);
+        return km_fail(error, KM_ERR_DENIED, "cannot decrypt %s" KM_REMEDY "check its passphrase",
+                       path);
     return err;
 }
 

@@ -63,7 +63,8 @@ static enum km_err add_client(struct credentials *list, const char *path, struct
     /* The file may belong to another program, so this is not an error. */
     if (km_client_conf_read(path, &conf, error) != KM_OK) {
         if (strcmp(basename(path), "backup.conf") != 0)
-            km_log(KM_LOG_WARN, "skipped an invalid client configuration: %s", error->reason);
+            km_log(KM_LOG_WARN, "skipped an invalid client configuration: %s",
+                   KM_ERROR_TEXT(error));
         return KM_OK;
     }
 
@@ -93,7 +94,7 @@ static enum cli_exit add_custodians(struct credentials *list)
 
     for (size_t i = 0; i < paths.gl_pathc; i++)
         if (add(list, paths.gl_pathv[i], "" /* key */, list->conf.ca, &error) != KM_OK)
-            km_log(KM_LOG_WARN, "%s", error.reason);
+            km_log(KM_LOG_WARN, "%s", KM_ERROR_TEXT(&error));
     return CLI_OK;
 }
 
@@ -121,15 +122,16 @@ enum cli_exit credentials_read(struct credentials *list)
         else
             err = add_client(list, path, &error);
         if (err)
-            return KM_LOG_FAILURE(CLI_CONF, "%s; correct %s, or move it away", error.reason, path);
+            return KM_LOG_FAILURE(CLI_CONF, "%s" KM_REMEDY "correct %s, or move it away",
+                                  KM_ERROR_TEXT(&error), path);
     }
 
     if (list->conf.cluster)
         KM_TRY(add_custodians(list));
     else if (list->run)
         return KM_LOG_FAILURE(CLI_CONF,
-                              "%s has no configuration that lists the servers for --run; name an "
-                              "administrator's directory with --dir",
+                              "%s has no configuration that lists the servers for --run" KM_REMEDY
+                              "name an administrator's directory with --dir",
                               list->dir);
     return cli_disable_core_dumps();
 }
@@ -203,8 +205,9 @@ enum cli_exit credentials_run(const struct credentials *list, size_t i, const ch
     FILE *pipe = popen(line, input ? "we" : "re");
     bool is_complete = pipe && exchange(pipe, input, output);
     if (!pipe || pclose(pipe) != 0 || !is_complete)
-        return KM_LOG_FAILURE(
-            CLI_FAILED, "this failed for server %s; fix the cause and repeat the command: `%s`",
-            server->name, line);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "this failed for server %s" KM_REMEDY
+                              "fix the cause and repeat the command: `%s`",
+                              server->name, line);
     return CLI_OK;
 }

@@ -68,12 +68,12 @@ enum km_err pki_csr_read_key(const char *path, const char *uri, EVP_PKEY **ret,
     EVP_PKEY *key = X509_REQ_get0_pubkey(request);
     if (!key || !is_acceptable(key) || !is_well_formed(key))
         return km_fail(error, KM_ERR_CRYPTO,
-                       "%s has a weak or unsupported key; use P-256, P-384, P-521, Ed25519, or RSA "
-                       "with at least %d bits",
+                       "%s has a weak or unsupported key" KM_REMEDY
+                       "use P-256, P-384, P-521, Ed25519, or RSA with at least %d bits",
                        path, RSA_BITS_MIN);
     if (X509_REQ_verify(request, key) != 1)
-        return km_fail(error, KM_ERR_CRYPTO, "%s has an invalid signature; ask for a new request",
-                       path);
+        return km_fail(error, KM_ERR_CRYPTO,
+                       "%s has an invalid signature" KM_REMEDY "ask for a new request", path);
 
     warn_of_other_identity(path, request, uri);
     *ret = X509_REQ_get_pubkey(request);

@@ -12,8 +12,9 @@ enum cli_exit identity_parse(const char *who, struct km_identity *ret)
     if (km_identity_parse_who("cluster" /* any name will do */, who, ret) == KM_OK)
         return CLI_OK;
 
-    return KM_LOG_FAILURE(CLI_USAGE,
-                          "invalid identity '%s': expected ROLE/NAME, such as client/web-1; a name "
-                          "has " KM_NAME_SYNTAX,
-                          who);
+    return KM_LOG_FAILURE(
+        CLI_USAGE,
+        "invalid identity '%s': expected ROLE/NAME, such as client/web-1" KM_REMEDY
+        "a name has " KM_NAME_SYNTAX,
+        who);
 }

@@ -95,17 +95,17 @@ static enum km_err write_chain(const struct job *job, X509 *cert, const char *ca
     char expiry[PKI_TIME_SIZE];
 
     if (pki_build_chain(ca, cert, job->answers, &pem, error) != KM_OK)
-        return km_fail(error, KM_ERR_IDENTITY,
-                       "%s; the CA must be in %s, and must keep the request's extensions; see "
-                       "docs/reference/certificates.md",
-                       error->reason, ca);
+        return km_fail_amended(error, KM_ERR_IDENTITY,
+                               "%s" KM_REMEDY "the CA must be in %s, and must keep the request's "
+                               "extensions; see docs/reference/certificates.md",
+                               error->cause, ca);
 
     enum km_err err = pki_file_open(&file, path, error);
     if (err && err != KM_ERR_NOT_FOUND)
         return err;
     if (!err && memmem(file.data, file.len, "PRIVATE KEY", strlen("PRIVATE KEY")))
         return km_fail(error, KM_ERR_EXISTS,
-                       "%s also contains a private key; move it to its own file", path);
+                       "%s also contains a private key" KM_REMEDY "move it to its own file", path);
 
     KM_TRY(pki_file_write(&file, 0644, identity_bio_bytes(pem), error));
 
@@ -123,7 +123,7 @@ static bool has_key(const struct pki_paths *paths, X509 *cert)
     KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
 
     if (km_file_exists(paths->key) && pki_read_key(paths->key, &key, &error) != KM_OK)
-        km_log(KM_LOG_WARN, "%s", error.reason);
+        km_log(KM_LOG_WARN, "%s", KM_ERROR_TEXT(&error));
     return key && X509_check_private_key(cert, key) == 1;
 }
 
@@ -170,7 +170,7 @@ static enum km_err fetch_members(const struct job *job, const struct km_identity
         snprintf(name, sizeof(name), "%.*s", (int)(sign - job->server), job->server);
     if (!sign || !km_is_name(name) || !km_is_address(sign + 1))
         return km_fail(error, KM_ERR_ARG,
-                       "its configuration needs a server; add --server NAME=HOST:PORT");
+                       "its configuration needs a server" KM_REMEDY "add --server NAME=HOST:PORT");
 
     server.name = server.zone = name;
     server.address = (char *)(sign + 1);
@@ -180,7 +180,8 @@ static enum km_err fetch_members(const struct job *job, const struct km_identity
         CLI_LOGGED(cluster_try_call, client, &request, ret) != CLI_OK ||
         (*ret)->server_list->n_servers == 0)
         return km_fail(error, KM_ERR_NET,
-                       "server %s did not list the members; repeat this with a --server that works",
+                       "server %s did not list the members" KM_REMEDY
+                       "repeat this with a --server that works",
                        name);
     return KM_OK;
 }
@@ -198,7 +199,8 @@ static enum km_err configure(const struct job *job, const struct km_identity *id
     /* Add the keys of removed servers before `path` exists, because a repeated command leaves that
      * file alone. */
     if (server_list_update(pending, true /* is_new */) != CLI_OK)
-        return km_fail(error, KM_ERR_IO, "%s was not written; repeat this command", path);
+        return km_fail(error, KM_ERR_IO, "%s was not written" KM_REMEDY "repeat this command",
+                       path);
     KM_TRY(copy_file(pending, path, error));
 
     printf("To act as %s:\n  export KEYMOOT_CONF=%s\n", id->who, path);
@@ -217,7 +219,7 @@ static enum km_err set_up(const struct job *job, X509 *cert, const struct km_ide
     bool has_ca = km_file_exists(ca);
     if (!has_ca && !job->ca)
         return km_fail(error, KM_ERR_NOT_FOUND,
-                       "%s does not exist; name the CA's certificate with --ca", ca);
+                       "%s does not exist" KM_REMEDY "name the CA's certificate with --ca", ca);
 
     KM_TRY(write_chain(job, cert, has_ca ? ca : job->ca, paths->cert, error));
     if (!has_ca)
@@ -271,7 +273,8 @@ static enum km_err install_answer(const struct job *job, X509 *cert, const struc
         return KM_OK;
     if (is_key_in_use)
         return km_fail(error, KM_ERR_IDENTITY,
-                       "its key belongs to another identity; the CA must keep the request's URI");
+                       "its key belongs to another identity" KM_REMEDY
+                       "the CA must keep the request's URI");
     if (pki_paths_init(&paths, list->dir, id->name, error) == KM_OK && has_key(&paths, cert))
         return set_up(job, cert, id, &paths, error);
 
@@ -280,7 +283,8 @@ static enum km_err install_answer(const struct job *job, X509 *cert, const struc
         return KM_OK;
 
     return km_fail(error, KM_ERR_NOT_FOUND,
-                   "its private key is not in %s; use the --dir and --run of `keymoot pki request`",
+                   "its private key is not in %s" KM_REMEDY
+                   "use the --dir and --run of `keymoot pki request`",
                    list->dir);
 }
 
@@ -309,7 +313,7 @@ static enum cli_exit install_all(const struct job *job)
             code = KM_LOG_FAILURE(
                 CLI_FAILED,
                 "cannot install %s: it must have the request's spiffe:// URI, and must not be a "
-                "CA; ask for another",
+                "CA" KM_REMEDY "ask for another",
                 X509_NAME_oneline(X509_get_subject_name(cert), subject, sizeof(subject)));
         else if (!is_superseded(job, &id) && install_answer(job, cert, &id, &error) != KM_OK)
             code = cli_fail_in(CLI_FAILED, &error, "cannot install %s", id.who);
@@ -317,8 +321,8 @@ static enum cli_exit install_all(const struct job *job)
 
     if (n == 0)
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "cannot read the certificate of an identity from %s; check the name, "
-                              "and ask the CA for PEM files",
+                              "cannot read the certificate of an identity from %s" KM_REMEDY
+                              "check the name, and ask the CA for PEM files",
                               job->source);
 
     for (size_t i = 0; job->list.run && i < job->list.conf.n_servers; i++) {

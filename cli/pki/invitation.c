@@ -50,7 +50,8 @@ static enum cli_exit choose_paths(struct invitation_draft *draft, const char *na
         return KM_LOG_FAILURE(CLI_USAGE, "the path of --out is too long");
     if (!is_to_stdout(draft) && !draft->is_forced && km_file_exists(draft->out))
         return KM_LOG_FAILURE(CLI_CONFLICT,
-                              "%s exists already; use --out, or --force to replace it", draft->out);
+                              "%s exists already" KM_REMEDY "use --out, or --force to replace it",
+                              draft->out);
     return is_to_stdout(draft) ? CLI_OK : out_file_check(draft->out, draft->is_forced);
 }
 
@@ -70,9 +71,10 @@ static enum cli_exit read_ca(struct invitation_draft *draft)
 
     draft->file.ca = identity_bio_bytes(draft->ca);
     if (draft->file.ca.len == 0 || draft->file.ca.len > CA_FILE_MAX)
-        return KM_LOG_FAILURE(
-            CLI_CONF, "%s has no certificate, or too many; check it with `keymoot pki show`",
-            draft->conf.ca);
+        return KM_LOG_FAILURE(CLI_CONF,
+                              "%s has no certificate, or too many" KM_REMEDY
+                              "check it with `keymoot pki show`",
+                              draft->conf.ca);
     return CLI_OK;
 }
 
@@ -147,7 +149,8 @@ static enum cli_exit fetch_servers(struct invitation_draft *draft)
     const Kmw__ServerListReply *list = draft->servers->server_list;
     if (list->n_servers == 0)
         return KM_LOG_FAILURE(CLI_UNREACHABLE,
-                              "the server has lost contact with the others; repeat this command");
+                              "the server has lost contact with the others" KM_REMEDY
+                              "repeat this command");
 
     draft->file.servers = list->servers;
     draft->file.n_servers = list->n_servers;
@@ -166,7 +169,8 @@ static enum km_err write_text(const struct invitation_draft *draft, ProtobufCBin
          * file during --wait. */
         if (!draft->is_forced && km_file_exists(draft->out))
             return km_fail(error, KM_ERR_EXISTS,
-                           "%s has been created meanwhile; the invitation is in %s instead",
+                           "%s has been created meanwhile" KM_REMEDY
+                           "the invitation is in %s instead",
                            draft->out, draft->pending);
         return km_file_rename(draft->pending, draft->out, error);
     }
@@ -205,7 +209,9 @@ enum cli_exit invitation_draft_write(struct invitation_draft *draft, X509 *cert,
     km_wipe(bytes.data, bytes.len);
     if (err == KM_ERR_EXISTS)
         return cli_fail(CLI_FAILED, &error);
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason) : CLI_OK;
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s" KM_REMEDY "repeat this command",
+                                KM_ERROR_TEXT(&error))
+               : CLI_OK;
 }
 
 void invitation_draft_close(struct invitation_draft *draft)
@@ -261,11 +267,14 @@ enum cli_exit invitation_read(const char *source, bool is_for_server, Kmw__Invit
                               "%s is not a complete invitation from `keymoot %s invite`", name,
                               is_for_server ? "cluster" : "identity");
     if (is_for_server && !(*ret)->invited)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s invites an application; use `keymoot enroll`", name);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s invites an application" KM_REMEDY "use `keymoot enroll`", name);
     if (!is_for_server && (*ret)->invited)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s invites a server; use `keymoot cluster join`", name);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s invites a server" KM_REMEDY "use `keymoot cluster join`", name);
     if (ret_holder->not_after < (long long)time(NULL))
-        return KM_LOG_FAILURE(CLI_REFUSED, "the invitation has expired; ask %s for a new one",
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "the invitation has expired" KM_REMEDY "ask %s for a new one",
                               is_for_server ? "an operator" : "an officer");
     return CLI_OK;
 }
@@ -430,7 +439,8 @@ enum cli_exit invitation_unseal(const Kmw__InvitationFile *file, ProtobufCBinary
     if (err == KM_ERR_NOMEM)
         return KM_LOG_FAILURE(CLI_FAILED, KM_SECRET_NO_MEMORY);
     if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot open the invitation: it is damaged, or the "
-                                          "master key was replaced since; ask for a new one");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "cannot open the invitation: it is damaged, or the master key was "
+                              "replaced since" KM_REMEDY "ask for a new one");
     return CLI_OK;
 }

@@ -49,9 +49,10 @@ static enum km_err check_replaceable(const struct km_identity *id, const char *p
     if (!km_file_exists(path))
         return KM_OK;
     if (pki_read_certs(path, &certs, error) != KM_OK)
-        return km_fail(error, KM_ERR_EXISTS,
-                       "%s, so its key may still be needed; move both away, or choose another name",
-                       error->reason);
+        return km_fail_amended(error, KM_ERR_EXISTS,
+                               "%s, so its key may still be needed" KM_REMEDY
+                               "move both away, or choose another name",
+                               error->cause);
 
     X509 *cert = sk_X509_value(certs, 0);
     bool is_ca = X509_check_ca(cert) == 1;
@@ -59,8 +60,9 @@ static enum km_err check_replaceable(const struct km_identity *id, const char *p
 
     if (is_ca || (is_custodian && strcmp(old.uri, id->uri) != 0))
         return km_fail(error, KM_ERR_EXISTS,
-                       "%s belongs to %s, whose key is still needed; choose another name", path,
-                       is_ca ? "a certificate authority" : old.uri);
+                       "%s belongs to %s, whose key is still needed" KM_REMEDY
+                       "choose another name",
+                       path, is_ca ? "a certificate authority" : old.uri);
 
     *ret_is_custodian = is_custodian;
     return KM_OK;
@@ -79,8 +81,8 @@ static enum km_err keep_custodian_key(const struct km_identity *id, const char *
     KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_file(path, "re");
     *ret = file ? PEM_read_bio_PrivateKey(file, NULL, NULL, (char *)"") : NULL;
     if (!*ret)
-        return km_fail(error, KM_ERR_IO, "cannot read %s: %s; keep it, and use --out", path,
-                       km_openssl_reason());
+        return km_fail(error, KM_ERR_IO, "cannot read %s: %s" KM_REMEDY "keep it, and use --out",
+                       path, km_openssl_reason());
 
     printf("%s is kept, since it opens earlier backups; for a new key, use --out\n", path);
     return KM_OK;
@@ -106,11 +108,13 @@ static enum km_err choose_days(const struct km_issuer *ca, enum km_role role, un
     pki_format_time(X509_get0_notAfter(ca->cert), expiry);
     if (days_left > 0)
         return km_fail(error, KM_ERR_CONF,
-                       "the CA expires on %s; use --days %d or fewer, or create a new CA", expiry,
-                       days_left);
+                       "the CA expires on %s" KM_REMEDY
+                       "use --days %d or fewer, or create a new CA",
+                       expiry, days_left);
     return km_fail(error, KM_ERR_CONF,
-                   "the CA is valid only until %s; create a new one with `keymoot pki init CLUSTER "
-                   "--ca-dir NEW_DIR`, and install it as docs/guides/replace-the-ca.md describes",
+                   "the CA is valid only until %s" KM_REMEDY
+                   "create a new one with `keymoot pki init CLUSTER --ca-dir NEW_DIR`, and install "
+                   "it as docs/guides/replace-the-ca.md describes",
                    expiry);
 }
 
@@ -137,7 +141,8 @@ static enum km_err make_identity(const struct issue_options *opt, const struct k
 
     if (cluster[0] == '\0')
         return km_fail(error, KM_ERR_IDENTITY,
-                       "%s/ca.crt is not from `keymoot pki init`; name the cluster with --cluster",
+                       "%s/ca.crt is not from `keymoot pki init`" KM_REMEDY
+                       "name the cluster with --cluster",
                        opt->dir);
     if (ca->cluster[0] != '\0' && strcmp(cluster, ca->cluster) != 0)
         return km_fail(error, KM_ERR_IDENTITY, "%s/ca.crt is not the CA of cluster %s", opt->dir,
@@ -249,7 +254,8 @@ enum cli_exit cli_pki_issue(void)
     opt.name = slash + 1;
 
     if (km_is_kmip_client(who))
-        return KM_LOG_FAILURE(CLI_USAGE, "KMIP clients have another CA; use `keymoot kmip issue`");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "KMIP clients have another CA" KM_REMEDY "use `keymoot kmip issue`");
     if (km_role_parse(opt.role, &role) != KM_OK)
         return KM_LOG_FAILURE(CLI_USAGE, "unknown role '%s': expected one of" ROLES_TEXT, opt.role);
     if (!km_is_name(opt.name))
@@ -258,8 +264,8 @@ enum cli_exit cli_pki_issue(void)
         return KM_LOG_FAILURE(CLI_USAGE, "invalid cluster name '%s': expected " KM_NAME_SYNTAX,
                               opt.cluster);
     if (!opt.out && strcmp(opt.name, "ca") == 0)
-        return KM_LOG_FAILURE(
-            CLI_USAGE, "ca.crt and ca.key are the CA's own files; use another name or --out");
+        return KM_LOG_FAILURE(CLI_USAGE, "ca.crt and ca.key are the CA's own files" KM_REMEDY
+                                         "use another name or --out");
 
     return issue(&opt, &error) == KM_OK ? CLI_OK : cli_fail(CLI_FAILED, &error);
 }
@@ -311,7 +317,8 @@ static enum km_err renew(const char *path, const char *ca_dir, unsigned wanted_d
 
     KM_TRY(pki_ca_read(ca_dir, &ca, error));
     if (!km_file_exists(path))
-        return km_fail(error, KM_ERR_IO, "%s does not exist; use `keymoot pki issue`", path);
+        return km_fail(error, KM_ERR_IO, "%s does not exist" KM_REMEDY "use `keymoot pki issue`",
+                       path);
     KM_TRY(pki_file_open(&file, path, error));
 
     KM_CLEANUP(km_x509_freep) X509 *old = find_certificate((char *)file.data, &begin, &end);

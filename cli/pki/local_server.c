@@ -21,7 +21,7 @@ bool local_server_read(const char *path, const char *cluster, struct local_serve
 
     snprintf(ret->path, sizeof(ret->path), "%s", path);
     if (km_server_conf_read(ret->path, &ret->conf, &error) != KM_OK) {
-        km_log(KM_LOG_WARN, "ignoring this machine's server: %s", error.reason);
+        km_log(KM_LOG_WARN, "ignoring this machine's server: %s", KM_ERROR_TEXT(&error));
         return false;
     }
 

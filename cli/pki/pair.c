@@ -35,13 +35,15 @@ enum km_err pki_pair_check(const struct pki_paths *paths, bool is_forced, struct
 
     if (has_cert && !is_forced)
         return km_fail(error, KM_ERR_EXISTS,
-                       "%s exists already and was left as it is; use it, or choose another name",
+                       "%s exists already and was left as it is" KM_REMEDY
+                       "use it, or choose another name",
                        has_key ? paths->key : paths->cert);
     if (has_key && !has_cert && !has_pending)
-        return km_fail(error, KM_ERR_EXISTS,
-                       "%s exists already without a certificate, so it may be a master key; "
-                       "choose another name",
-                       paths->key);
+        return km_fail(
+            error, KM_ERR_EXISTS,
+            "%s exists already without a certificate, so it may be a master key" KM_REMEDY
+            "choose another name",
+            paths->key);
 
     return KM_OK;
 }
@@ -76,6 +78,7 @@ enum km_err pki_pair_write(const struct pki_paths *paths, X509 *cert, EVP_PKEY *
     KM_TRY(km_file_write(paths->key, 0600, key_text.data, key_text.len,
                          replace_if(has_key && is_forced), error));
     if (km_file_rename(pending, paths->cert, error) != KM_OK)
-        return km_fail(error, KM_ERR_IO, "%s; run the command again", error->reason);
+        return km_fail_amended(error, KM_ERR_IO, "%s" KM_REMEDY "run the command again",
+                               error->cause);
     return KM_OK;
 }

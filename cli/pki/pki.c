@@ -67,7 +67,7 @@ static bool has_unreadable_directory;
 static int note_unreadable(const char *path, int cause)
 {
     if (cause != ENOENT && cause != ENOTDIR) {
-        km_log(KM_LOG_ERROR, "cannot list %s: %s; run this command as its owner", path,
+        km_log(KM_LOG_ERROR, "cannot list %s: %s" KM_REMEDY "run this command as its owner", path,
                strerror(cause));
         has_unreadable_directory = true;
     }
@@ -98,8 +98,9 @@ static enum km_err open_pem(const char *path, bool is_private, FILE **ret, struc
                              "cluster needs `keymoot pki init`"
                            : "");
     if (is_private && (st.st_mode & (S_IRWXG | S_IRWXO)) != 0)
-        return km_fail(error, KM_ERR_IO, "cannot use %s: mode %04o is too open; run `chmod 600 %s`",
-                       path, (unsigned)st.st_mode & 0777, KM_SHELL_WORD(path));
+        return km_fail(error, KM_ERR_IO,
+                       "cannot use %s: mode %04o is too open" KM_REMEDY "run `chmod 600 %s`", path,
+                       (unsigned)st.st_mode & 0777, KM_SHELL_WORD(path));
     return KM_OK;
 }
 

@@ -20,8 +20,8 @@ static enum cli_exit renew_directory(const struct renewal *options, const char *
     enum cli_exit result = pki_list_files(dir, "{client,admin/*}.conf", &paths) ? CLI_OK : CLI_CONF;
 
     if (result == CLI_OK && paths.gl_pathc == 0 && !may_be_empty)
-        return KM_LOG_FAILURE(CLI_CONF, "%s has no client.conf and no admin/*.conf; check --dir",
-                              dir);
+        return KM_LOG_FAILURE(
+            CLI_CONF, "%s has no client.conf and no admin/*.conf" KM_REMEDY "check --dir", dir);
 
     for (size_t i = 0; i < paths.gl_pathc; i++) {
         struct renewal renewal = *options;
@@ -92,7 +92,8 @@ enum cli_exit cli_renew(void)
     if (is_all && (dir || renewal.config || registers))
         return KM_LOG_FAILURE(CLI_USAGE, "--all takes no --config, --dir or --register");
     if (registers && (dir || renewal.is_forced))
-        return KM_LOG_FAILURE(CLI_USAGE, "--register takes no --dir or --force; give --config");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--register takes no --dir or --force" KM_REMEDY "give --config");
 
     km_result_merge(json_pack("{s:[]}", "renewed"));
     if (is_all)

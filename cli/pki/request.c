@@ -105,7 +105,8 @@ static enum km_err create_key(const struct km_identity *id, const struct pki_pat
                               strcmp(old.uri, id->uri) != 0);
     if (is_taken || strcmp(id->name, "ca") == 0)
         return km_fail(error, KM_ERR_EXISTS,
-                       "%s is the name of another certificate; choose another name or --dir",
+                       "%s is the name of another certificate" KM_REMEDY
+                       "choose another name or --dir",
                        paths->cert);
     if (km_file_exists(paths->key))
         return KM_OK;
@@ -233,10 +234,11 @@ static enum cli_exit save_request(const struct collection *job, const char *sour
     for (int i = 0; i < sk_X509_num(certs) && !is_valid; i++)
         is_valid = renews(job, request, sk_X509_value(certs, i), certs, &id);
     if (!is_valid)
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "left out a request from %s, which renews no certificate of the CA "
-                              "in %s; run `keymoot doctor` there",
-                              source, job->own->ca);
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "left out a request from %s, which renews no certificate of the CA in %s" KM_REMEDY
+            "run `keymoot doctor` there",
+            source, job->own->ca);
 
     /* Name the key too, because one identity can have a key on each of several machines. */
     snprintf(path, sizeof(path), "%s/%s-%s-%s.csr", job->out, km_role_text(id.role), id.name,
@@ -244,14 +246,16 @@ static enum cli_exit save_request(const struct collection *job, const char *sour
     if (json_object_get(job->written, strrchr(path, '/')))
         return CLI_OK;
     if (km_is_revoked(id.name, id.tls_key))
-        return KM_LOG_FAILURE(
-            CLI_FAILED, "left out a request from %s for a revoked key of %s; run `keymoot doctor`",
-            source, id.who);
-    if (job->server && (id.role != KM_ROLE_SERVER || strcmp(id.name, job->server) != 0))
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "left out a request from %s for %s; if that key belongs there, run "
-                              "`keymoot pki request` and `install` on that server",
+                              "left out a request from %s for a revoked key of %s" KM_REMEDY
+                              "run `keymoot doctor`",
                               source, id.who);
+    if (job->server && (id.role != KM_ROLE_SERVER || strcmp(id.name, job->server) != 0))
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "left out a request from %s for %s" KM_REMEDY
+            "if that key belongs there, run `keymoot pki request` and `install` on that server",
+            source, id.who);
     if (km_directory_create(job->out, &error) || write_request(path, request, &error))
         return cli_fail(CLI_FAILED, &error);
 
@@ -286,10 +290,11 @@ static enum cli_exit save_requests(const struct collection *job, const char *sou
 static enum cli_exit request_existing(const struct credentials *list, const char *out)
 {
     if (list->n == 0)
-        return KM_LOG_FAILURE(CLI_CONF,
-                              "%s has no configuration with a certificate from the offline CA; "
-                              "check --dir, or give ROLE/NAME for a new one",
-                              list->dir);
+        return KM_LOG_FAILURE(
+            CLI_CONF,
+            "%s has no configuration with a certificate from the offline CA" KM_REMEDY
+            "check --dir, or give ROLE/NAME for a new one",
+            list->dir);
 
     json_auto_t *written = json_object();
     struct collection job = {.out = out, .own = &list->items[0], .written = written};

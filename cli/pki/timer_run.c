@@ -148,7 +148,8 @@ static enum km_err run_entry(const struct timer_entry *entry, bool is_forced,
     relay(&run);
     if (status != 0)
         return km_fail(error, KM_ERR_IO,
-                       "`keymoot renew` %s as user %u; run `keymoot doctor` for that file",
+                       "`keymoot renew` %s as user %u" KM_REMEDY
+                       "run `keymoot doctor` for that file",
                        status < 0 ? "did not finish" : "failed", (unsigned)run.user);
     return KM_OK;
 }
@@ -182,8 +183,9 @@ enum cli_exit timer_run(bool is_forced)
 
         if (err) {
             km_sanitize_text(entry->config);
-            km_sanitize_text(error.reason);
-            result = KM_LOG_FAILURE(CLI_FAILED, "cannot renew %s: %s", entry->config, error.reason);
+            km_error_sanitize(&error);
+            result = KM_LOG_FAILURE(CLI_FAILED, "cannot renew %s: %s", entry->config,
+                                    KM_ERROR_TEXT(&error));
         }
     }
 

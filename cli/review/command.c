@@ -46,7 +46,7 @@ static void add_row(struct cli_table *table, const struct review_change *change,
     review_describe_target(change, &target);
     cli_table_time(table, change->time_ms);
     cli_table_cell(table, "%s", km_json_text(change->record, "op"));
-    cli_table_cell(table, "%s%s", prefix, target.reason);
+    cli_table_cell(table, "%s%s", prefix, KM_ERROR_TEXT(&target));
     cli_table_cell(table, "%s", change->advice ? change->advice : "");
 }
 
@@ -165,9 +165,9 @@ static enum cli_exit check_revoked(const struct job *job, const char *who)
     KM_TRY(identity_print(who, false /* is_json */, &n));
     if (n == 0 && !job->allows_unseen)
         return KM_LOG_FAILURE(CLI_NOT_FOUND,
-                              "the cluster has not seen %s, so nothing was changed; check the "
-                              "spelling, or add --allow-unseen for a custodian or a certificate "
-                              "that was first used after the restored state",
+                              "the cluster has not seen %s, so nothing was changed" KM_REMEDY
+                              "check the spelling, or add --allow-unseen for a custodian or a "
+                              "certificate that was first used after the restored state",
                               who);
 
     km_print(stdout, "%s will be revoked permanently.\n", who);
@@ -213,11 +213,12 @@ static enum cli_exit report_open(const struct job *job)
     for (size_t i = 0; i < job->revoked.n; i++)
         km_print(stdout, "%s was NOT revoked.\n", job->revoked.items[i]);
 
-    return KM_LOG_FAILURE(CLI_REFUSED,
-                          "cluster %s is already open, so this command revoked nothing; have an "
-                          "officer compare the above with `keymoot identity list` and `keymoot key "
-                          "list`, and run `keymoot identity revoke` or `keymoot key revoke`",
-                          job->server.cluster);
+    return KM_LOG_FAILURE(
+        CLI_REFUSED,
+        "cluster %s is already open, so this command revoked nothing" KM_REMEDY
+        "have an officer compare the above with `keymoot identity list` and `keymoot key list`, "
+        "and run `keymoot identity revoke` or `keymoot key revoke`",
+        job->server.cluster);
 }
 
 static enum cli_exit finish(const struct job *job, bool opens)
@@ -252,9 +253,9 @@ static enum cli_exit review(struct job *job)
         KM_TRY(check_revoked(job, job->revoked.items[i]));
     if (json_array_size(job->export.gaps) > 0 && !job->is_for_administrators)
         return KM_LOG_FAILURE(CLI_REFUSED,
-                              "the export may lack revocations, so nothing was changed; give a "
-                              "complete one, or if there is none, add --administrators-only and "
-                              "then run `keymoot cluster review` without --audit");
+                              "the export may lack revocations, so nothing was changed" KM_REMEDY
+                              "give a complete one, or if there is none, add --administrators-only "
+                              "and then run `keymoot cluster review` without --audit");
 
     const bool opens = !job->is_for_administrators && !holds_clients(&job->export.changes);
     enum cli_exit code = confirm(job, opens);
@@ -263,7 +264,7 @@ static enum cli_exit review(struct job *job)
 
     code = finish(job, opens);
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "the review is not finished; repeat this command");
+        return KM_LOG_FAILURE(code, "the review is not finished" KM_REMEDY "repeat this command");
 
     km_result_set("open=%d changed=%d", opens, true);
     if (opens)
@@ -274,8 +275,9 @@ static enum cli_exit review(struct job *job)
     else
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "only administrators are admitted, because an earlier PIN or policy "
-                              "is in force again; have officers repeat those changes, and then run "
-                              "`keymoot cluster review` without --audit to admit the clients");
+                              "is in force again" KM_REMEDY
+                              "have officers repeat those changes, and then run `keymoot cluster "
+                              "review` without --audit to admit the clients");
     return CLI_OK;
 }
 

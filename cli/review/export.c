@@ -120,13 +120,14 @@ static bool add_line(void *arg, const char *line, size_t len, const char *path, 
     if (!log || (link.previous.sequence == log->last.sequence &&
                  !km_audit_chain_equal(&link.previous, &log->last)))
         return KM_LOG_FAILURE(false,
-                              "%s, line %" PRIu64 ": this is no audit record, or the export was "
-                              "changed here; use another copy, or one without this line",
+                              "%s, line %" PRIu64
+                              ": this is no audit record, or the export was changed here" KM_REMEDY
+                              "use another copy, or one without this line",
                               path, number);
     if (!is_of_cluster(line, len, reader->export->cluster))
         return KM_LOG_FAILURE(false,
-                              "%s, line %" PRIu64 ": the record is not from cluster %s; give that "
-                              "cluster's export",
+                              "%s, line %" PRIu64 ": the record is not from cluster %s" KM_REMEDY
+                              "give that cluster's export",
                               path, number, reader->export->cluster);
 
     reader->previous = link.self;

@@ -227,9 +227,9 @@ enum cli_exit review_repeat(const struct review_changes *changes)
             continue;
 
         review_describe_target(change, &target);
-        km_sanitize_text(target.reason);
+        km_error_sanitize(&target);
         return cli_fail_in(code, &error, "cannot repeat %s of %s",
-                           km_json_text(change->record, "op"), target.reason);
+                           km_json_text(change->record, "op"), KM_ERROR_TEXT(&target));
     }
 
     return CLI_OK;

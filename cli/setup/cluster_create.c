@@ -40,7 +40,8 @@ static enum km_err open_ca(const struct setup *setup, struct km_issuer *ret, str
     KM_TRY(pki_ca_read(dir.text, ret, error));
     if (strcmp(ret->cluster, setup->cluster) != 0)
         return km_fail(error, KM_ERR_EXISTS,
-                       "%s is not the CA of cluster %s and was left as it is; choose another --dir",
+                       "%s is not the CA of cluster %s and was left as it is" KM_REMEDY
+                       "choose another --dir",
                        paths.cert, setup->cluster);
     return KM_OK;
 }
@@ -135,7 +136,7 @@ static enum cli_exit mark_unfinished(const struct setup *setup)
 
     if (setup_has_file(setup, SETUP_PENDING_CLAIM))
         return KM_LOG_FAILURE(CLI_CONFLICT,
-                              "%s shows an unfinished `keymoot cluster join`; repeat it",
+                              "%s shows an unfinished `keymoot cluster join`" KM_REMEDY "repeat it",
                               setup_path(setup, SETUP_PENDING_CLAIM).text);
     if (setup_has_file(setup, SETUP_PENDING_CONF))
         return CLI_OK;
@@ -232,10 +233,10 @@ static enum cli_exit create(struct setup *setup)
     size_t n_members = 0;
 
     if (setup->has_conf && setup->self->id != SETUP_FOUNDER_ID)
-        return KM_LOG_FAILURE(
-            CLI_CONFLICT,
-            "server %s has joined cluster %s, which exists already; use another machine or --dir",
-            setup->self->name, setup->cluster);
+        return KM_LOG_FAILURE(CLI_CONFLICT,
+                              "server %s has joined cluster %s, which exists already" KM_REMEDY
+                              "use another machine or --dir",
+                              setup->self->name, setup->cluster);
 
     if (!setup->has_conf)
         KM_TRY(create_files(setup));

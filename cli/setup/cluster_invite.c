@@ -78,9 +78,10 @@ static enum cli_exit read_master_key(struct invite *job)
 
     if (km_master_key_read(source, job->draft.conf.cluster, &job->master_key, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "%s; the invitation needs the master key; run this on a working "
-                              "server, or name the key's file with --master-key",
-                              error.reason);
+                              "%s" KM_REMEDY
+                              "the invitation needs the master key; run this on a working server, "
+                              "or name the key's file with --master-key",
+                              KM_ERROR_TEXT(&error));
     return CLI_OK;
 }
 
@@ -92,9 +93,10 @@ static enum cli_exit issue_certificate(struct invite *job, const char *dir, STAC
     X509 *cert = NULL;
 
     if (!km_file_exists(dir))
-        return KM_LOG_FAILURE(
-            CLI_FAILED,
-            "%s does not exist; name the CA's directory with --ca-dir, or use --certified", dir);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s does not exist" KM_REMEDY
+                              "name the CA's directory with --ca-dir, or use --certified",
+                              dir);
     if (pki_ca_read(dir, &ca, &error) != KM_OK)
         return cli_fail(CLI_FAILED, &error);
 
@@ -115,7 +117,8 @@ static enum cli_exit read_pair(struct invite *job, STACK_OF(X509) * *ret)
 
     if (pki_paths_init(&paths, NULL, job->pair, &error) ||
         pki_read_certs(paths.cert, ret, &error) || pki_read_key(paths.key, &job->tls_key, &error))
-        return KM_LOG_FAILURE(CLI_FAILED, "%s; check --certified", error.reason);
+        return KM_LOG_FAILURE(CLI_FAILED, "%s" KM_REMEDY "check --certified",
+                              KM_ERROR_TEXT(&error));
     return CLI_OK;
 }
 
@@ -130,18 +133,19 @@ static enum cli_exit take_certificate(struct invite *job, const char *source,
     if (km_identity_of(cert, id) != KM_OK || id->role != KM_ROLE_SERVER ||
         strcmp(id->name, job->server.name) != 0 || strcmp(id->cluster, conf->cluster) != 0 ||
         X509_check_private_key(cert, job->tls_key) != 1)
-        return KM_LOG_FAILURE(
-            CLI_FAILED,
-            "%s is not a certificate and key of server %s in cluster %s; check --certified", source,
-            job->server.name, conf->cluster);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s is not a certificate and key of server %s in cluster %s" KM_REMEDY
+                              "check --certified",
+                              source, job->server.name, conf->cluster);
 
     enum km_err err = pki_build_chain(conf->ca, cert, chain, &job->certificate, &error);
     if (err && job->pair)
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "cluster %s would refuse %s.crt: %s; ask the CA for another",
-                              conf->cluster, source, error.reason);
+        return KM_LOG_FAILURE(
+            CLI_FAILED, "cluster %s would refuse %s.crt: %s" KM_REMEDY "ask the CA for another",
+            conf->cluster, source, KM_ERROR_TEXT(&error));
     if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s is not the CA of cluster %s; check --ca-dir", source,
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s is not the CA of cluster %s" KM_REMEDY "check --ca-dir", source,
                               conf->cluster);
 
     job->draft.file.server_certificate = identity_bio_bytes(job->certificate);

@@ -99,11 +99,12 @@ static bool has_invited_certificate(const struct join *job)
 
 static enum cli_exit refuse_earlier_server(const struct setup *setup)
 {
-    return KM_LOG_FAILURE(CLI_CONFLICT,
-                          "an earlier server %s was set up here; to start afresh, stop it and move "
-                          "server.conf, server/ and its data directory to a safe place; if it has "
-                          "an HSM, give the --hsm- options too",
-                          setup->self->name);
+    return KM_LOG_FAILURE(
+        CLI_CONFLICT,
+        "an earlier server %s was set up here" KM_REMEDY
+        "to start afresh, stop it and move server.conf, server/ and its data directory to a safe "
+        "place; if it has an HSM, give the --hsm- options too",
+        setup->self->name);
 }
 
 /* Checked first, so that the invitation is not used up on the wrong machine. */
@@ -141,8 +142,9 @@ static enum cli_exit check_existing_master_key(const struct setup *setup)
     enum km_err err = km_master_key_read(source, setup->cluster, &existing, &error);
     if (err == KM_ERR_BUSY)
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "%s; fix the cause or move the file away, and repeat this command",
-                              error.reason);
+                              "%s" KM_REMEDY
+                              "fix the cause or move the file away, and repeat this command",
+                              KM_ERROR_TEXT(&error));
     if (err || !km_secret_equal(&existing, &setup->master_key))
         return setup_refuse_file(setup, "server/master.key");
     return CLI_OK;
@@ -272,10 +274,11 @@ static enum cli_exit join(struct join *job)
 
     /* A repeated command waits, because the server may have been started a moment ago. */
     if (!is_started && !job->awaits_start && !setup->has_conf)
-        return KM_LOG_FAILURE(CLI_UNREACHABLE,
-                              "server %s is set up, but cannot join while it is not running; start "
-                              "it, and repeat this command",
-                              setup->self->name);
+        return KM_LOG_FAILURE(
+            CLI_UNREACHABLE,
+            "server %s is set up, but cannot join while it is not running" KM_REMEDY
+            "start it, and repeat this command",
+            setup->self->name);
     if (!is_started)
         fprintf(stderr, "Waiting %u s for it; you can also start it and repeat this command.\n",
                 setup->options.timeout_s);

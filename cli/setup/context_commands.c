@@ -38,7 +38,7 @@ static void add_row(const char *name)
     KM_CLEANUP(context_fini) struct context context = {0};
 
     if (context_read(name, &context, &error) != KM_OK) {
-        km_log(KM_LOG_WARN, "%s", error.reason);
+        km_log(KM_LOG_WARN, "%s", KM_ERROR_TEXT(&error));
         return;
     }
 
@@ -71,11 +71,11 @@ static enum cli_exit print_list(bool is_about_current)
 
     for (size_t i = 0; i < KM_COUNT(variables); i++)
         if (pin_get_variable(variables[i]))
-            km_error_set(&set, "%s %s", set.reason, variables[i]);
+            km_error_set(&set, "%s %s", set.cause, variables[i]);
 
-    if (is_about_current && set.reason[0] != '\0')
+    if (is_about_current && set.cause[0] != '\0')
         km_log(KM_LOG_WARN, "the environment overrides the current context; run `unset%s`",
-               set.reason);
+               set.cause);
     return CLI_OK;
 }
 
@@ -124,7 +124,7 @@ static void add_to_timer(const char *config)
 
     enum km_err err = timer_add(config, &error);
     if (err && err != KM_ERR_CLOSED)
-        km_log(KM_LOG_WARN, "%s", error.reason);
+        km_log(KM_LOG_WARN, "%s", KM_ERROR_TEXT(&error));
 }
 
 enum cli_exit cli_context_add(void)
@@ -153,11 +153,13 @@ enum cli_exit cli_context_add(void)
         return KM_LOG_FAILURE(CLI_USAGE, "--pin-file takes a readable file, and needs --token");
 
     if (context.token && strpbrk(context.token, "\r\n"))
-        return KM_LOG_FAILURE(CLI_USAGE, "--token has a line break; see `keymoot token list`");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--token has a line break" KM_REMEDY "see `keymoot token list`");
 
     bool is_present = is_stored(name, &context);
     if (!is_present && !is_forced && context_exists(name))
-        return KM_LOG_FAILURE(CLI_CONFLICT, "context %s exists; add --force to replace it", name);
+        return KM_LOG_FAILURE(CLI_CONFLICT,
+                              "context %s exists" KM_REMEDY "add --force to replace it", name);
 
     km_result_set("changed=%d", !is_present);
     if (context_write(name, &context, &error) != KM_OK)

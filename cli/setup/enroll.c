@@ -177,12 +177,11 @@ static enum cli_exit choose_pin_file(struct enrollment *job)
     job->keeps_pin = !job->is_forced && km_file_exists(job->paths[KEY]) &&
                      !km_file_exists(job->pending) && has_content(job->pin_file);
     if (!job->keeps_pin)
-        return KM_LOG_FAILURE(
-            CLI_CONFLICT,
-            "%s differs from the invitation's PIN; if the PIN has been reset since, "
-            "ask for a new invitation, and otherwise move the file away and repeat "
-            "this command",
-            job->pin_file);
+        return KM_LOG_FAILURE(CLI_CONFLICT,
+                              "%s differs from the invitation's PIN" KM_REMEDY
+                              "if the PIN has been reset since, ask for a new invitation, and "
+                              "otherwise move the file away and repeat this command",
+                              job->pin_file);
 
     km_log(KM_LOG_WARN, "%s differs from the invitation's PIN and is left as it is", job->pin_file);
     return CLI_OK;
@@ -191,8 +190,8 @@ static enum cli_exit choose_pin_file(struct enrollment *job)
 static enum cli_exit refuse_to_replace(const char *path)
 {
     return KM_LOG_FAILURE(CLI_CONFLICT,
-                          "%s exists already and was left as it is; choose another --dir, or add "
-                          "--force to replace this machine's identity",
+                          "%s exists already and was left as it is" KM_REMEDY
+                          "choose another --dir, or add --force to replace this machine's identity",
                           path);
 }
 
@@ -211,7 +210,8 @@ static enum km_err read_or_create_pending_key(struct enrollment *job, struct km_
 
     enum km_err err = pki_file_open(&file, job->pending, error);
     if (!err && !read_key(job, &file))
-        return km_fail(error, KM_ERR_CRYPTO, "%s is not a private key with mode 0600; remove it",
+        return km_fail(error, KM_ERR_CRYPTO,
+                       "%s is not a private key with mode 0600" KM_REMEDY "remove it",
                        job->pending);
     if (err != KM_ERR_NOT_FOUND)
         return err;
@@ -446,7 +446,7 @@ static void add_to_timer(const struct enrollment *job)
                  "owner.\n",
                  KM_SHELL_WORD(job->paths[CONFIG]));
     else
-        km_log(KM_LOG_WARN, "the certificate will not be renewed: %s", error.reason);
+        km_log(KM_LOG_WARN, "the certificate will not be renewed: %s", KM_ERROR_TEXT(&error));
 }
 
 static void add_context(const struct enrollment *job)
@@ -491,10 +491,11 @@ static enum cli_exit find_user(struct enrollment *job)
     const struct passwd *user = getpwnam(job->user);
 
     if (!user)
-        return KM_LOG_FAILURE(CLI_USAGE, "there is no user %s; check --user", job->user);
+        return KM_LOG_FAILURE(CLI_USAGE, "there is no user %s" KM_REMEDY "check --user", job->user);
     if (geteuid() != 0 && user->pw_uid != geteuid())
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "only root can give the key to user %s; run this command as root",
+                              "only root can give the key to user %s" KM_REMEDY
+                              "run this command as root",
                               job->user);
 
     job->uid = user->pw_uid;
@@ -542,8 +543,8 @@ enum cli_exit cli_enroll(void)
         enum cli_exit code = CLI_USAGE;
 
         if (job.user || strcmp(job.source, "-") != 0)
-            km_log(KM_LOG_ERROR, "--jwt takes neither an invitation nor --user; leave them out, "
-                                 "and run this command as the application's user");
+            km_log(KM_LOG_ERROR, "--jwt takes neither an invitation nor --user" KM_REMEDY
+                                 "leave them out, and run this command as the application's user");
         else
             code = enroll_with_jwt(&workload, job.dir, job.zone, job.is_forced);
 
@@ -561,7 +562,8 @@ enum cli_exit cli_enroll(void)
     KM_TRY(choose_key(&job));
     KM_TRY(request_certificate(&job));
     if (write_files(&job, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason);
+        return KM_LOG_FAILURE(CLI_FAILED, "%s" KM_REMEDY "repeat this command",
+                              KM_ERROR_TEXT(&error));
 
     if (job.identity.role == KM_ROLE_CLIENT)
         saved_tokens_update(job.paths[CONFIG]);

@@ -59,8 +59,8 @@ static enum km_err parse_jwt(struct job *job, const char *source, struct km_erro
     if (pin_descriptor(source) >= 0 || stat(source, &st) != 0 || !S_ISREG(st.st_mode) ||
         !km_path_absolute(source, job->jwt))
         return km_fail(error, KM_ERR_ARG,
-                       "--jwt names no file that renewals can read again; give the path of a "
-                       "regular file, or env:VARIABLE");
+                       "--jwt names no file that renewals can read again" KM_REMEDY
+                       "give the path of a regular file, or env:VARIABLE");
     return KM_OK;
 }
 
@@ -79,8 +79,8 @@ static enum km_err parse_servers(struct job *job, const struct km_option_list *l
 
         for (size_t j = 0; j < i; j++)
             if (strcmp(job->servers[j].name, server->name) == 0)
-                return km_fail(error, KM_ERR_ARG, "--server %s is given twice; remove one",
-                               server->name);
+                return km_fail(error, KM_ERR_ARG,
+                               "--server %s is given twice" KM_REMEDY "remove one", server->name);
     }
 
     return KM_OK;
@@ -97,8 +97,8 @@ static enum km_err read_ca(struct job *job, const struct jwt_options *options,
     if (options->cluster)
         snprintf(job->cluster, sizeof(job->cluster), "%s", options->cluster);
     if (!km_is_name(job->cluster))
-        return km_fail(error, KM_ERR_ARG, "%s does not name the cluster; add --cluster NAME",
-                       options->ca);
+        return km_fail(error, KM_ERR_ARG,
+                       "%s does not name the cluster" KM_REMEDY "add --cluster NAME", options->ca);
 
     return km_file_read(options->ca, CLI_PEM_FILE_MAX, &job->ca.data, &job->ca.len, error);
 }
@@ -121,7 +121,8 @@ static enum cli_exit write_file(const char *path, const char *replaced, Protobuf
 
     if (km_file_write_pending(path, replaced, 0644, content.data, content.len, KM_FILE_REPLACE,
                               &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s; choose another --dir", error.reason);
+        return KM_LOG_FAILURE(CLI_FAILED, "%s" KM_REMEDY "choose another --dir",
+                              KM_ERROR_TEXT(&error));
     return CLI_OK;
 }
 
@@ -158,7 +159,8 @@ static enum cli_exit configure(struct job *job, const char *ca, const char *zone
         KM_TRY(write_file(job->ca_path, job->ca_path, job->ca));
     KM_TRY(write_pending_conf(job, "ca.crt", zone));
     if (km_file_rename(job->pending, job->config, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason);
+        return KM_LOG_FAILURE(CLI_FAILED, "%s" KM_REMEDY "repeat this command",
+                              KM_ERROR_TEXT(&error));
 
     /* The given servers have worked, and `keymoot renew` completes the list if this fails. */
     (void)server_list_update(job->config, true /* is_new */);
@@ -185,9 +187,9 @@ enum cli_exit enroll_check_old_conf(const char *path)
         return CLI_OK;
 
     return KM_LOG_FAILURE(CLI_CONF,
-                          "%.*s, so its settings and revoked servers would be lost; correct the "
-                          "file, or move it away",
-                          km_error_cause_len(&error), error.reason);
+                          "%s, so its settings and revoked servers would be lost" KM_REMEDY
+                          "correct the file, or move it away",
+                          error.cause);
 }
 
 static void report(const struct job *job)
@@ -208,7 +210,8 @@ enum cli_exit enroll_with_jwt(const struct jwt_options *options, const char *dir
     char ca[PATH_MAX];
 
     if (!options->jwt || !options->ca || options->servers.n == 0)
-        return KM_LOG_FAILURE(CLI_USAGE, "--jwt, --ca and --server belong together; give all");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--jwt, --ca and --server belong together" KM_REMEDY "give all");
 
     snprintf(job.ca_path, PATH_MAX, "%s/ca.crt", dir);
     snprintf(job.config, PATH_MAX, "%s/client.conf", dir);
@@ -222,7 +225,8 @@ enum cli_exit enroll_with_jwt(const struct jwt_options *options, const char *dir
 
     KM_TRY(setup_create_directory(dir));
     if (workload_check_owner(job.ca_path, &error) || enroll_lock_directory(&job.lock, dir, &error))
-        return KM_LOG_FAILURE(CLI_FAILED, "%s; choose another --dir", error.reason);
+        return KM_LOG_FAILURE(CLI_FAILED, "%s" KM_REMEDY "choose another --dir",
+                              KM_ERROR_TEXT(&error));
     if (is_forced)
         KM_TRY(enroll_check_old_conf(job.config));
 
@@ -235,9 +239,10 @@ enum cli_exit enroll_with_jwt(const struct jwt_options *options, const char *dir
     } else if (conf_fits(&job)) {
         code = workload_renew(job.config, true /* is_forced */, &job.identity);
     } else {
-        code = KM_LOG_FAILURE(
-            CLI_CONFLICT,
-            "%s has another client.conf or ca.crt; choose another --dir, or add --force", dir);
+        code = KM_LOG_FAILURE(CLI_CONFLICT,
+                              "%s has another client.conf or ca.crt" KM_REMEDY
+                              "choose another --dir, or add --force",
+                              dir);
     }
 
     if (code == CLI_OK)

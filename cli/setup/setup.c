@@ -177,7 +177,7 @@ static bool are_options_valid(const struct setup *setup)
     if (has_hsm(options) && !(options->hsm_library && options->hsm_token && options->hsm_pin_file))
         return KM_LOG_FAILURE(false, "an HSM needs --hsm-library, --hsm-token and --hsm-pin-file");
     if (options->hsm_library && access(options->hsm_library, R_OK) != 0)
-        return KM_LOG_FAILURE(false, "cannot read %s: %s; check --hsm-library",
+        return KM_LOG_FAILURE(false, "cannot read %s: %s" KM_REMEDY "check --hsm-library",
                               options->hsm_library, strerror(errno));
 
     if (!are_assignments("--hsm-set", &options->hsm_set) ||
@@ -270,17 +270,18 @@ static enum cli_exit check_existing_protection(const struct setup *setup, const 
         return CLI_OK;
     if (!km_source_path(source, path) || km_master_key_file_storage(path, &storage, NULL) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "cannot read the master key %s to check --protection; run `keymoot "
-                              "doctor`, or leave out the option",
+                              "cannot read the master key %s to check --protection" KM_REMEDY
+                              "run `keymoot doctor`, or leave out the option",
                               source);
     if (storage.protection == setup->protection)
         return CLI_OK;
 
-    return KM_LOG_FAILURE(CLI_CONFLICT,
-                          "%s exists already and is %s; to change that, run `keymoot master-key "
-                          "protect --protection %s --server-config %s`",
-                          path, km_protection_text(storage.protection), setup->options.protection,
-                          KM_SHELL_WORD(setup_path(setup, "server.conf").text));
+    return KM_LOG_FAILURE(
+        CLI_CONFLICT,
+        "%s exists already and is %s" KM_REMEDY
+        "to change that, run `keymoot master-key protect --protection %s --server-config %s`",
+        path, km_protection_text(storage.protection), setup->options.protection,
+        KM_SHELL_WORD(setup_path(setup, "server.conf").text));
 }
 
 static enum cli_exit check_existing_conf(struct setup *setup)
@@ -291,21 +292,24 @@ static enum cli_exit check_existing_conf(struct setup *setup)
     struct km_error error = {0};
 
     if (km_server_conf_read(path.text, &conf, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s; correct that file, or move it away", error.reason);
+        return KM_LOG_FAILURE(CLI_CONF, "%s" KM_REMEDY "correct that file, or move it away",
+                              KM_ERROR_TEXT(&error));
 
     const char *unmet = find_unmet_option(setup, &conf);
     if (strcmp(conf.cluster, setup->cluster) != 0 || strcmp(conf.name, self->name) != 0 ||
         strcmp(conf.zone, self->zone) != 0 || strcmp(conf.address, self->address) != 0 ||
         strcmp(conf.peer_address, self->peer_address) != 0)
-        return KM_LOG_FAILURE(CLI_CONFLICT,
-                              "%s exists already, for server %s of cluster %s in zone %s at %s; "
-                              "nothing was changed; choose another --dir for another server",
-                              path.text, conf.name, conf.cluster, conf.zone, conf.address);
+        return KM_LOG_FAILURE(
+            CLI_CONFLICT,
+            "%s exists already, for server %s of cluster %s in zone %s at %s" KM_REMEDY
+            "nothing was changed; choose another --dir for another server",
+            path.text, conf.name, conf.cluster, conf.zone, conf.address);
     if (unmet)
-        return KM_LOG_FAILURE(CLI_CONFLICT,
-                              "%s exists already and does not match %s; nothing was changed; "
-                              "leave out the option, or edit the file and restart the server",
-                              path.text, unmet);
+        return KM_LOG_FAILURE(
+            CLI_CONFLICT,
+            "%s exists already and does not match %s" KM_REMEDY
+            "nothing was changed; leave out the option, or edit the file and restart the server",
+            path.text, unmet);
 
     printf("%s exists already and is kept as it is.%s\n", path.text,
            setup->options.hsm_set.n > 0 ? " --hsm-set has no effect on it." : "");
@@ -352,21 +356,23 @@ static enum cli_exit choose_user(struct setup *setup)
     const struct passwd *user = getpwnam(name);
 
     if (geteuid() != 0 && !options->dir)
-        return KM_LOG_FAILURE(CLI_FAILED, "only root can set up " CLI_CONF_DIR
-                                          "; use sudo, or choose another directory with --dir");
+        return KM_LOG_FAILURE(CLI_FAILED, "only root can set up " CLI_CONF_DIR KM_REMEDY
+                                          "use sudo, or choose another directory with --dir");
     if (!user && (options->user || !options->dir))
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "there is no user %s; install the server's package, create the user, "
-                              "or name another with --user",
-                              name);
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "there is no user %s" KM_REMEDY
+            "install the server's package, create the user, or name another with --user",
+            name);
     if (geteuid() != 0 && options->user && user->pw_uid != geteuid())
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "only root can set up a server for user %s; run this command as root",
-                              name);
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "only root can set up a server for user %s" KM_REMEDY "run this command as root", name);
     if (setup_uses_systemd(setup) && strcmp(name, SERVICE_USER) != 0)
         return KM_LOG_FAILURE(CLI_USAGE,
-                              "keymootd.service runs as user " SERVICE_USER ", who could not read "
-                              "the files of %s; leave out --user, or choose another --dir",
+                              "keymootd.service runs as user " SERVICE_USER
+                              ", who could not read the files of %s" KM_REMEDY
+                              "leave out --user, or choose another --dir",
                               name);
 
     if (geteuid() == 0 && user && user->pw_uid != 0) {
@@ -380,12 +386,13 @@ static enum cli_exit choose_user(struct setup *setup)
 
 enum cli_exit setup_refuse_server(const char *path, const char *what)
 {
-    return KM_LOG_FAILURE(CLI_CONFLICT,
-                          "%s %s; nothing was changed; if its server.conf was lost, put a copy "
-                          "back or write it after the sample, and start the server; another "
-                          "server needs directories of its own for configuration and data; to "
-                          "restore a backup, follow docs/guides/restore.md",
-                          path, what);
+    return KM_LOG_FAILURE(
+        CLI_CONFLICT,
+        "%s %s" KM_REMEDY
+        "nothing was changed; if its server.conf was lost, put a copy back or write it after the "
+        "sample, and start the server; another server needs directories of its own for "
+        "configuration and data; to restore a backup, follow docs/guides/restore.md",
+        path, what);
 }
 
 /* An earlier run fills the pending server.conf before it creates the log. */
@@ -406,8 +413,8 @@ enum cli_exit setup_create_directory(const char *dir)
 {
     umask(022);
     if (mkdir(dir, 0755) != 0 && errno != EEXIST)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot create %s: %s; choose another --dir", dir,
-                              strerror(errno));
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot create %s: %s" KM_REMEDY "choose another --dir",
+                              dir, strerror(errno));
     return CLI_OK;
 }
 
@@ -424,12 +431,14 @@ static enum cli_exit create_directories(struct setup *setup)
 
     /* Keys from an interrupted run are used again, so nobody else may have put them there. */
     if (st.st_uid != geteuid() || (st.st_mode & (S_IWGRP | S_IWOTH)))
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "another user can write to %s and could supply the keys; check its "
-                              "contents and correct its owner and mode, or choose another --dir",
-                              setup->dir);
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "another user can write to %s and could supply the keys" KM_REMEDY
+            "check its contents and correct its owner and mode, or choose another --dir",
+            setup->dir);
     if (flock(setup->lock_fd, LOCK_EX | LOCK_NB) != 0 || setup_has_file(setup, "server.conf"))
-        return KM_LOG_FAILURE(CLI_FAILED, "another command is setting up %s; wait for it to end",
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "another command is setting up %s" KM_REMEDY "wait for it to end",
                               setup->dir);
 
     if (km_file_sync_parent(setup->dir, &error) != KM_OK ||
@@ -508,8 +517,8 @@ bool setup_file_equals(const char *path, ProtobufCBinaryData content)
 enum cli_exit setup_refuse_file(const struct setup *setup, const char *name)
 {
     return KM_LOG_FAILURE(CLI_CONFLICT,
-                          "%s is from another setup and was left as it is; move it to a safe "
-                          "place, or choose another --dir",
+                          "%s is from another setup and was left as it is" KM_REMEDY
+                          "move it to a safe place, or choose another --dir",
                           setup_path(setup, name).text);
 }
 
@@ -568,9 +577,11 @@ static enum km_err store_master_key(const struct setup *setup, const char *path,
                                      false /* renews */, &(bool){false} /* was_plain */, error);
 
     enum km_err err = km_storage_key_new(setup->protection, &storage, error);
-    if (err)
-        return km_fail(error, err, "%s (%s--protection none writes a plain file)", error->reason,
-                       has_hsm(&setup->options) ? "--hsm-set changes [hsm]; " : "");
+    if (err) {
+        km_error_advise(error, "%s--protection none writes a plain file",
+                        has_hsm(&setup->options) ? "--hsm-set changes [hsm], and " : "");
+        return err;
+    }
 
     setup_act_as_server(setup, true /* is_server */);
     err = km_master_key_write(path, key, &storage, KM_FILE_CREATE, error);
@@ -590,7 +601,8 @@ static enum km_err store_tls_key(struct setup *setup, const char *master_key_pat
 
 static enum cli_exit advise_repetition(const struct km_error *error)
 {
-    return KM_LOG_FAILURE(CLI_FAILED, "%s; fix the cause and repeat this command", error->reason);
+    return KM_LOG_FAILURE(CLI_FAILED, "%s" KM_REMEDY "fix the cause and repeat this command",
+                          KM_ERROR_TEXT(error));
 }
 
 enum cli_exit setup_store_keys(struct setup *setup)

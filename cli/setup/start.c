@@ -90,23 +90,24 @@ enum cli_exit member_options_read(struct member_options *options, Kmw__Server *r
     unsigned peer_port = options->peer_port ? options->peer_port : 7001;
 
     if (!options->zone || !options->host)
-        return KM_LOG_FAILURE(CLI_USAGE, "--zone and --host are required; see --help");
+        return KM_LOG_FAILURE(CLI_USAGE, "--zone and --host are required" KM_REMEDY "see --help");
     if (!km_is_name(options->name) || !km_is_name(options->zone))
         return KM_LOG_FAILURE(CLI_USAGE, "invalid name '%s': expected " KM_NAME_SYNTAX,
                               km_is_name(options->name) ? options->zone : options->name);
     if (!format_address(options->host, port, options->address) ||
         !format_address(options->host, peer_port, options->peer_address))
         return KM_LOG_FAILURE(CLI_USAGE,
-                              "invalid host '%s': expected an IP address or a host name; the port "
-                              "belongs in --port",
+                              "invalid host '%s': expected an IP address or a host name" KM_REMEDY
+                              "the port belongs in --port",
                               options->host);
     if (km_is_wildcard_address(options->address))
         return KM_LOG_FAILURE(CLI_USAGE,
-                              "invalid host '%s': others cannot connect to a wildcard; that "
-                              "belongs in --listen",
+                              "invalid host '%s': others cannot connect to a wildcard" KM_REMEDY
+                              "that belongs in --listen",
                               options->host);
     if (port == peer_port)
-        return KM_LOG_FAILURE(CLI_USAGE, "--port and --peer-port are both %u; choose two", port);
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--port and --peer-port are both %u" KM_REMEDY "choose two", port);
 
     kmw__server__init(ret);
     ret->name = (char *)options->name;
@@ -149,14 +150,15 @@ enum cli_exit setup_check_ports(const struct setup *setup)
         int problem = try_address(addresses[i], false /* connects */);
 
         if (problem == EADDRNOTAVAIL)
-            return KM_LOG_FAILURE(CLI_FAILED,
-                                  "cannot listen on %s: this machine does not have that address; "
-                                  "check it, or behind NAT add --listen 0.0.0.0",
-                                  addresses[i]);
+            return KM_LOG_FAILURE(
+                CLI_FAILED,
+                "cannot listen on %s: this machine does not have that address" KM_REMEDY
+                "check it, or behind NAT add --listen 0.0.0.0",
+                addresses[i]);
         if (problem != 0)
-            return KM_LOG_FAILURE(CLI_FAILED,
-                                  "cannot listen on %s: %s; free the port or choose another",
-                                  addresses[i], strerror(problem));
+            return KM_LOG_FAILURE(
+                CLI_FAILED, "cannot listen on %s: %s" KM_REMEDY "free the port or choose another",
+                addresses[i], strerror(problem));
     }
 
     return CLI_OK;
@@ -205,9 +207,9 @@ enum cli_exit setup_start(struct setup *setup, bool *ret_is_started)
     }
 
     if (!km_program_run(start))
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "cannot start keymootd.service; see %s, and repeat this command",
-                              log_hint(setup));
+        return KM_LOG_FAILURE(
+            CLI_FAILED, "cannot start keymootd.service" KM_REMEDY "see %s, and repeat this command",
+            log_hint(setup));
 
     km_result_set("changed=%d", true);
     printf("Started keymootd.service.\n");
@@ -231,8 +233,8 @@ enum cli_exit setup_await_listening(const struct setup *setup)
     while (try_address(setup->listen_address, true /* connects */) != 0)
         if (!setup_pause(setup))
             return KM_LOG_FAILURE(CLI_UNREACHABLE,
-                                  "server %s is not running after %u s; start it or see %s, and "
-                                  "repeat this command",
+                                  "server %s is not running after %u s" KM_REMEDY
+                                  "start it or see %s, and repeat this command",
                                   setup->self->name, setup->options.timeout_s, log_hint(setup));
     return CLI_OK;
 }
@@ -263,6 +265,7 @@ enum cli_exit setup_await_serving(const struct setup *setup, const char *config,
     } while (setup_pause(setup));
 
     return KM_LOG_FAILURE(CLI_UNREACHABLE,
-                          "server %s does not serve after %u s; see %s, and repeat this command",
+                          "server %s does not serve after %u s" KM_REMEDY
+                          "see %s, and repeat this command",
                           setup->self->name, setup->options.timeout_s, log_hint(setup));
 }

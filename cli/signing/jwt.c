@@ -109,14 +109,13 @@ enum cli_exit jwt_sign(const struct signer *signer, ProtobufCBinaryData claims, 
 
     if (!algorithm)
         return KM_LOG_FAILURE(CLI_USAGE,
-                              "JWTs have no algorithm for %s with %s; use another key or hash, as "
-                              "docs/reference/signing.md lists them",
+                              "JWTs have no algorithm for %s with %s" KM_REMEDY
+                              "use another key or hash, as docs/reference/signing.md lists them",
                               signer->version->algorithm, signer->mech->name);
     if (!payload)
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "the input is not one JSON object with distinct names and "
-                              "signed 64-bit integers; "
-                              "give claims such as {\"sub\": \"alice\"}");
+        return KM_LOG_FAILURE(CLI_FAILED, "the input is not one JSON object with distinct names "
+                                          "and signed 64-bit integers" KM_REMEDY
+                                          "give claims such as {\"sub\": \"alice\"}");
 
     if (valid_ms > 0) {
         json_t *times = json_pack("{s:I, s:I}", "iat", now, "exp", now + valid_ms / 1000);
@@ -181,9 +180,11 @@ enum cli_exit jwt_decode(ProtobufCBinaryData text, struct jwt *ret)
     }
 
     if (!ret->algorithm || !ret->claims || ret->signature.len == 0)
-        return KM_LOG_FAILURE(CLI_FAILED, "the input is not a signed JWT; give only the token");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "the input is not a signed JWT" KM_REMEDY "give only the token");
     if (json_object_get(ret->header, "crit"))
-        return KM_LOG_FAILURE(CLI_FAILED, "the JWT has critical extensions; use a JWT library");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "the JWT has critical extensions" KM_REMEDY "use a JWT library");
 
     for (size_t i = 0; i < KM_COUNT(algorithms); i++) {
         const struct km_mech *mech = km_mech(algorithms[i].mechanism);
@@ -202,11 +203,14 @@ enum cli_exit jwt_check_times(const struct jwt *jwt)
     double now = (double)time(NULL);
 
     if ((end && !json_is_number(end)) || (start && !json_is_number(start)))
-        return KM_LOG_FAILURE(CLI_FAILED, "the JWT's exp or nbf is not a number; tell its issuer");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "the JWT's exp or nbf is not a number" KM_REMEDY "tell its issuer");
     if (end && now >= json_number_value(end))
-        return KM_LOG_FAILURE(CLI_FAILED, "the JWT has expired; ask its issuer for a new one");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "the JWT has expired" KM_REMEDY "ask its issuer for a new one");
     if (start && now < json_number_value(start))
-        return KM_LOG_FAILURE(CLI_FAILED, "the JWT is not valid yet; wait, or check the clock");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "the JWT is not valid yet" KM_REMEDY "wait, or check the clock");
 
     return CLI_OK;
 }

@@ -59,7 +59,8 @@ static const struct names *get_names(const struct signer *key)
 
 static enum cli_exit refuse_format(const struct signer *key)
 {
-    return KM_LOG_FAILURE(CLI_USAGE, "this format is not defined for %s keys; use --format pem",
+    return KM_LOG_FAILURE(CLI_USAGE,
+                          "this format is not defined for %s keys" KM_REMEDY "use --format pem",
                           key->version->algorithm);
 }
 
@@ -235,16 +236,17 @@ static enum cli_exit run(struct command *command, const struct format *format,
 
     if (key->class_ == CKO_SECRET_KEY)
         return KM_LOG_FAILURE(CLI_REFUSED,
-                              "a secret %s key has no public key; name a key pair from `keymoot "
-                              "key list`",
+                              "a secret %s key has no public key" KM_REMEDY
+                              "name a key pair from `keymoot key list`",
                               key->algorithm);
 
     /* Fail, since a job that publishes the key would ignore a warning. --version overrides that. */
     if (!key->may_verify && !has_version && format->write != write_jwks)
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "version %u has the state %s, so do not trust its signatures; to "
-                              "print its public key anyway, add --version %u",
-                              key->key_version, key_state_name(key->state), key->key_version);
+        return KM_LOG_FAILURE(
+            CLI_REFUSED,
+            "version %u has the state %s, so do not trust its signatures" KM_REMEDY
+            "to print its public key anyway, add --version %u",
+            key->key_version, key_state_name(key->state), key->key_version);
     if (!key->may_verify)
         km_log(KM_LOG_WARN, "version %u has the state %s; see `keymoot key show`", key->key_version,
                key_state_name(key->state));
@@ -279,6 +281,6 @@ enum cli_exit cli_key_public(void)
         if (strcmp(format, formats[i].name) == 0)
             return run(&command, &formats[i], &files);
 
-    return KM_LOG_FAILURE(CLI_USAGE, "there is no format '%s'; choose pem, der, openssh or jwks",
-                          format);
+    return KM_LOG_FAILURE(
+        CLI_USAGE, "there is no format '%s'" KM_REMEDY "choose pem, der, openssh or jwks", format);
 }

@@ -28,10 +28,11 @@ enum cli_exit output_open(struct envelope_io *io, struct envelope_io_options *op
                           enum output_kind kind)
 {
     if (replaces_input(options))
-        return KM_LOG_FAILURE(CLI_USAGE, "%s is the input; choose another --out", options->output);
+        return KM_LOG_FAILURE(CLI_USAGE, "%s is the input" KM_REMEDY "choose another --out",
+                              options->output);
     if (kind == OUTPUT_BINARY && !options->output && !cli_options.is_json && isatty(STDOUT_FILENO))
-        return KM_LOG_FAILURE(CLI_USAGE, "refusing to write binary data to a terminal; add --out, "
-                                         "or redirect standard output");
+        return KM_LOG_FAILURE(CLI_USAGE, "refusing to write binary data to a terminal" KM_REMEDY
+                                         "add --out, or redirect standard output");
 
     /* Like ciphertext, a public file gets the mode that the umask allows. */
     options->writes_ciphertext = options->output && kind != OUTPUT_CREDENTIAL;

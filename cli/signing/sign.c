@@ -78,7 +78,8 @@ static enum cli_exit copy_input(struct envelope_io *io, BIO *sink, const char *r
 
     progress_end(&io->progress);
     if (BIO_ctrl_pending(sink) > WHOLE_INPUT_MAX)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s has more than 64 MiB; %s", io->input_name, remedy);
+        return KM_LOG_FAILURE(CLI_FAILED, "%s has more than 64 MiB" KM_REMEDY "%s", io->input_name,
+                              remedy);
     return CLI_OK;
 }
 
@@ -113,7 +114,7 @@ static ProtobufCBinaryData get_content(BIO *bio)
 static enum cli_exit open_key(struct command *command)
 {
     if (command->is_jwt && command->is_prehashed)
-        return KM_LOG_FAILURE(CLI_USAGE, "a JWT cannot be prehashed; omit --prehash");
+        return KM_LOG_FAILURE(CLI_USAGE, "a JWT cannot be prehashed" KM_REMEDY "omit --prehash");
 
     struct login *login = signer_connect();
     const Kmw__KeyInfo *key =
@@ -199,7 +200,8 @@ enum cli_exit cli_sign(void)
     if (command.is_jwt)
         return run(&command, OUTPUT_CREDENTIAL, sign_jwt);
     if (command.valid_ms > 0)
-        return KM_LOG_FAILURE(CLI_USAGE, "only a JWT can expire; add --jwt, or omit --valid");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "only a JWT can expire" KM_REMEDY "add --jwt, or omit --valid");
 
     return run(&command, OUTPUT_BINARY, sign_file);
 }
@@ -267,7 +269,8 @@ static enum cli_exit find_version(const struct command *command, ProtobufCBinary
 
     return KM_LOG_FAILURE(CLI_FAILED,
                           "the signature of %s is not valid: the data was changed, or signed with "
-                          "another key, other options or a disabled version; do not trust it",
+                          "another key, other options or a disabled version" KM_REMEDY
+                          "do not trust it",
                           command->io.input_name);
 }
 
@@ -299,8 +302,8 @@ static enum cli_exit check_jwt(struct command *command, const struct jwt *jwt)
     const char *algorithm = jwt_algorithm(signer->version, signer->mech);
     if (!algorithm || strcmp(algorithm, jwt->algorithm) != 0)
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "the JWT's algorithm does not fit the key or the options; do not "
-                              "trust it");
+                              "the JWT's algorithm does not fit the key or the options" KM_REMEDY
+                              "do not trust it");
 
     KM_TRY(find_version(command, signer_input(signer, jwt->signed_part, hash), jwt->signature,
                         &version));
@@ -344,7 +347,8 @@ enum cli_exit cli_verify(void)
               "signature.",
               "app.tar --key releases --signature app.tar.sig");
     if (command.is_jwt && command.signature_file.input)
-        return KM_LOG_FAILURE(CLI_USAGE, "a JWT contains its signature; omit --signature");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "a JWT contains its signature" KM_REMEDY "omit --signature");
 
     return run(&command, OUTPUT_TEXT, command.is_jwt ? verify_jwt : verify_file);
 }

@@ -115,8 +115,8 @@ enum km_err km_checkpoint_load_ca(const char *path, X509_STORE **ret, struct km_
 
     /* OpenSSL would search all of it for a certificate. */
     if (stat(path, &status) == 0 && status.st_size > CA_FILE_MAX)
-        return km_fail(error, KM_ERR_CONF, "%s is too large for CA certificates; give ca.crt",
-                       path);
+        return km_fail(error, KM_ERR_CONF,
+                       "%s is too large for CA certificates" KM_REMEDY "give ca.crt", path);
 
     X509_STORE *trusted = X509_STORE_new();
     if (!trusted || X509_STORE_load_file(trusted, path) != 1) {
@@ -238,8 +238,8 @@ static enum km_err check_signature(const char *line, size_t len, const char *mem
         return km_fail(error, err, "the checkpoint's signature is malformed");
     if (err == KM_ERR_IDENTITY)
         return km_fail(error, KM_ERR_CORRUPT,
-                       "the checkpoint's signer has no certificate from this CA; if the CA was "
-                       "replaced, give a file with the old and the new one as --ca");
+                       "the checkpoint's signer has no certificate from this CA" KM_REMEDY
+                       "if the CA was replaced, give a file with the old and the new one as --ca");
     if (err)
         return km_fail(error, KM_ERR_CORRUPT, "the checkpoint was changed after it was signed");
     if (ret_signer->role != KM_ROLE_SERVER)
@@ -271,5 +271,6 @@ enum km_err km_checkpoint_read(const char *line, size_t len, X509_STORE *trusted
     anchors->n = n_before;
     if (err == KM_ERR_CORRUPT)
         return km_fail(error, err, "the checkpoint is malformed or has a newer format");
-    return km_fail(error, err, "too many checkpoints: %s; use fewer of them", km_err_text(err));
+    return km_fail(error, err, "too many checkpoints: %s" KM_REMEDY "use fewer of them",
+                   km_err_text(err));
 }

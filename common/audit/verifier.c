@@ -777,7 +777,7 @@ void km_verifier_add(struct km_verifier *verifier, const char *line, size_t len)
 
     verifier->n_lines++;
     if (km_audit_line_parse(line, len, &link, &error) != KM_OK) {
-        add_invalid_line(verifier, line, len, error.reason);
+        add_invalid_line(verifier, line, len, KM_ERROR_TEXT(&error));
         return;
     }
 

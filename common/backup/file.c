@@ -300,7 +300,7 @@ enum km_err km_backup_check_signer(const struct km_backup *backup, const char *c
     if (err)
         return KM_LOG_FAILURE(KM_ERR_IDENTITY,
                               "%s is not signed by an operator of cluster %s according to %s: %s",
-                              backup->path, header->cluster, ca, error.reason);
+                              backup->path, header->cluster, ca, KM_ERROR_TEXT(&error));
 
     return KM_OK;
 }
@@ -617,7 +617,8 @@ static enum km_err decrypt_payload(struct km_backup *backup, const uint8_t *key)
                               backup->path);
     if (!km_backup_cipher_finish(cipher, tag))
         return KM_LOG_FAILURE(KM_ERR_CRYPTO,
-                              "the shares do not open %s; one is wrong, or the file is forged",
+                              "the shares do not open %s" KM_REMEDY
+                              "one is wrong, or the file is forged",
                               backup->path);
     return KM_OK;
 }
@@ -648,8 +649,9 @@ enum km_err km_backup_decrypt(struct km_backup *backup, const struct km_secret *
     if (key->len == KM_SHARE_LEN_MAX) { /* the snapshot has an inner encryption */
         if (rest.len < TAG_LEN ||
             !decrypt_snapshot(rest.data, rest.len - TAG_LEN, key->data + KM_SHARE_LEN))
-            return KM_LOG_FAILURE(
-                KM_ERR_CORRUPT, "the snapshot in %s is damaged; use another backup", backup->path);
+            return KM_LOG_FAILURE(KM_ERR_CORRUPT,
+                                  "the snapshot in %s is damaged" KM_REMEDY "use another backup",
+                                  backup->path);
         rest.len -= TAG_LEN;
     }
 

@@ -106,8 +106,8 @@ static void add_needed_sets(const Kmw__BackupHeader *header, const struct km_pro
         km_error_set(&text, "a spare HSM with key set %u (%s)", set->number,
                      km_keyset_fingerprint(set, fingerprint));
         if (has_spare)
-            km_error_set(&text, "%s, %s", text.reason, proofs->spare_evidence);
-        add_need(stream, "key_set", fingerprint, proven_if(has_spare), text.reason);
+            km_error_set(&text, "%s, %s", text.cause, proofs->spare_evidence);
+        add_need(stream, "key_set", fingerprint, proven_if(has_spare), text.cause);
     }
 }
 
@@ -125,7 +125,7 @@ void km_backup_list_needs(const Kmw__BackupHeader *header, const struct km_proof
 
     km_error_set(&text, "%u of the %zu shares%s", header->quorum, header->n_shares,
                  proofs->has_shares ? "" : ", which a full `keymoot backup verify` tests");
-    add_need(stream, "shares", "", proven_if(proofs->has_shares), text.reason);
+    add_need(stream, "shares", "", proven_if(proofs->has_shares), text.cause);
 
     km_hex_encode(header->master_key_check.data, header->master_key_check.len, check,
                   sizeof(check));
@@ -133,7 +133,7 @@ void km_backup_list_needs(const Kmw__BackupHeader *header, const struct km_proof
         km_error_set(&text, "the master key, which is in %s", place);
     else
         km_error_set(&text, "a plain copy of the master key, which is NOT in this file");
-    add_need(stream, "master_key", check, proven_if(place != NULL), text.reason);
+    add_need(stream, "master_key", check, proven_if(place != NULL), text.cause);
 
     add_needed_sets(header, proofs, stream);
     if (km_backup_needed_sets(header, (uint32_t[KM_KEYSETS_MAX]){0}) > 0)
@@ -142,7 +142,7 @@ void km_backup_list_needs(const Kmw__BackupHeader *header, const struct km_proof
     if (header->hsm_only_keys > 0) {
         km_error_set(&text, "the vendor's backup of the keys that only HSMs hold: %" PRIu64,
                      header->hsm_only_keys);
-        add_need(stream, "hsm_only_keys", "", proven_if(proofs->has_hsm_only_keys), text.reason);
+        add_need(stream, "hsm_only_keys", "", proven_if(proofs->has_hsm_only_keys), text.cause);
     }
 }
 
@@ -174,8 +174,8 @@ enum km_err km_backup_decode_master_key(const Kmw__BackupHeader *header, const c
                   sizeof(check));
     return km_fail(
         error, KM_ERR_DENIED,
-        "%s is not the master key that this backup needs (check value %s); keep the file, and "
-        "name another one with --master-key and, to restore, in server.conf",
+        "%s is not the master key that this backup needs (check value %s)" KM_REMEDY
+        "keep the file, and name another one with --master-key and, to restore, in server.conf",
         path, check);
 }
 

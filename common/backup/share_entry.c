@@ -118,10 +118,11 @@ static void explain(const struct entry *entry, const struct km_share_input *inpu
 
     km_hex_encode(backup_id, KM_BACKUP_ID_LEN, id, sizeof(id));
     if (entry->stray)
-        km_error_set(ret, "mistyped: the letter '%c' is no digit of a share; use 0-9 and a-f",
+        km_error_set(ret,
+                     "mistyped: the letter '%c' is no digit of a share" KM_REMEDY "use 0-9 and a-f",
                      entry->stray);
     else
-        km_error_set(ret, "%s, or mistyped; expected " KM_SHARE_PREFIX "-%s-...",
+        km_error_set(ret, "%s, or mistyped" KM_REMEDY "expected " KM_SHARE_PREFIX "-%s-...",
                      err == KM_ERR_IDENTITY ? "a share of another backup" : "not a share", id);
 }
 
@@ -161,7 +162,7 @@ bool km_share_enter(struct km_share_input *input, const char *prompt,
         if (input->is_terminal || !has_rejection || (is_share && !has_rejected_share))
             explain(&entry, input, err, backup_id, &rejection);
         if (input->is_terminal)
-            fprintf(stderr, "%s\n", rejection.reason);
+            fprintf(stderr, "%s\n", KM_ERROR_TEXT(&rejection));
 
         has_rejection = true;
         has_rejected_share |= is_share;
@@ -173,7 +174,7 @@ bool km_share_enter(struct km_share_input *input, const char *prompt,
         if (err && entry.has_begun && !has_rejected_share)
             fputs("the share is " INCOMPLETE "\n", stderr);
         else if (has_rejected_share || (err && has_rejection))
-            fprintf(stderr, "%s\n", rejection.reason);
+            fprintf(stderr, "%s\n", KM_ERROR_TEXT(&rejection));
     }
 
     km_wipe(&entry, sizeof(entry));

@@ -34,7 +34,8 @@ static void fill_random(unsigned char *bytes, unsigned len)
 
 static enum km_err fail_memory(void)
 {
-    return KM_LOG_FAILURE(KM_ERR_NOMEM, "no locked memory for the backup's key; see ulimit -l");
+    return KM_LOG_FAILURE(KM_ERR_NOMEM,
+                          "no locked memory for the backup's key" KM_REMEDY "see ulimit -l");
 }
 
 enum km_err km_shares_generate(unsigned n, unsigned quorum, struct km_secret *ret_key,
@@ -158,10 +159,10 @@ enum km_err km_share_seal(X509 *certificate, const uint8_t backup_id[KM_BACKUP_I
     km_wipe(text, sizeof(text));
     if (!is_sealed) {
         free(der);
-        return KM_LOG_FAILURE(
-            KM_ERR_CRYPTO,
-            "cannot encrypt a share for custodian number %u: %s; use an EC or RSA key", number,
-            km_openssl_reason());
+        return KM_LOG_FAILURE(KM_ERR_CRYPTO,
+                              "cannot encrypt a share for custodian number %u: %s" KM_REMEDY
+                              "use an EC or RSA key",
+                              number, km_openssl_reason());
     }
 
     *ret = km_bytes(der, (size_t)len);
@@ -202,9 +203,9 @@ enum km_err km_shares_ask(const Kmw__BackupHeader *header, unsigned len, struct 
     km_wipe(&input, sizeof(input));
 
     if (is_too_long)
-        return KM_LOG_FAILURE(KM_ERR_DENIED,
-                              "standard input is longer than %d KiB; give only the shares",
-                              KM_SHARE_INPUT_MAX / 1024);
+        return KM_LOG_FAILURE(
+            KM_ERR_DENIED, "standard input is longer than %d KiB" KM_REMEDY "give only the shares",
+            KM_SHARE_INPUT_MAX / 1024);
     if (n < quorum)
         return KM_LOG_FAILURE(KM_ERR_DENIED, "too few shares: %u given, %u needed", n, quorum);
     return combine(numbers, shares.data, n, len, ret_key);

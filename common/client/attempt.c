@@ -218,7 +218,7 @@ static const char *connection_error_text(const struct km_conn *conn, enum km_err
     if (err == KM_ERR_NET)
         return conn->sp.sys_errno != 0 ? strerror(conn->sp.sys_errno) : "connection closed";
     if (err == KM_ERR_TLS)
-        return km_channel_error(conn->channel)->reason;
+        return km_channel_error(conn->channel)->cause;
 
     return km_err_text(err);
 }

@@ -407,10 +407,10 @@ static void describe_attempts(const struct km_client *client, const struct km_fa
 
         struct km_client_server server = km_pool_server(client->pool, i);
         if (cause && strcmp(cause, failures->reason[i]) == 0)
-            km_error_set(error, "%s at %s, %s", server.name, server.address, error->reason);
+            km_error_amend(error, "%s at %s, %s", server.name, server.address, error->cause);
         else
-            km_error_set(error, "%s at %s: %s%s%s", server.name, server.address,
-                         failures->reason[i], cause ? "; " : "", cause ? error->reason : "");
+            km_error_amend(error, "%s at %s: %s%s%s", server.name, server.address,
+                           failures->reason[i], cause ? "; " : "", cause ? error->cause : "");
         cause = failures->reason[i];
     }
 }

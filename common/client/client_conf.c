@@ -95,8 +95,8 @@ static enum km_err check_and_take(const char *path, struct km_client_conf *conf,
     if (conf->history &&
         (strspn(conf->history, "0123456789abcdefABCDEF") != 16 || conf->history[16] != '\0'))
         return km_fail(error, KM_ERR_CONF,
-                       "%s: history: expected 16 hexadecimal digits; remove the line, and run "
-                       "`keymoot renew`",
+                       "%s: history: expected 16 hexadecimal digits" KM_REMEDY
+                       "remove the line, and run `keymoot renew`",
                        path);
 
     conf->follows_timers = conf->timeout_ms == 0;

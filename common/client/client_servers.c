@@ -243,7 +243,7 @@ static void add_servers_from_file(struct km_client *client, const ProtobufCBinar
         mirrored ? km_client_conf_parse(path, (char *)mirrored->data, mirrored->len, &conf, &error)
                  : km_client_conf_read(path, &conf, &error);
     if (err) {
-        km_log(KM_LOG_INFO, "cannot look for new servers: %s", error.reason);
+        km_log(KM_LOG_INFO, "cannot look for new servers: %s", KM_ERROR_TEXT(&error));
         return;
     }
 

@@ -141,9 +141,9 @@ static void add_failure(struct km_connector *connector, unsigned server, const s
     const char *stage = conn && conn->sp.state == KM_SP_OPEN ? "TLS handshake: " : "";
     const char *reason = km_err_text(err);
 
-    if (conn && conn->channel && km_channel_error(conn->channel)->reason[0] != '\0') {
+    if (conn && conn->channel && km_channel_error(conn->channel)->cause[0] != '\0') {
         stage = "";
-        reason = km_channel_error(conn->channel)->reason;
+        reason = km_channel_error(conn->channel)->cause;
     } else if (conn && err == KM_ERR_NET) {
         reason = conn->sp.sys_errno != 0 ? strerror(conn->sp.sys_errno) : "closed by the server";
     } else if (err == KM_ERR_PROTO) {
@@ -272,7 +272,7 @@ static void start_address(struct km_connector *connector, struct km_dial *dial)
         enum km_err err = km_pool_dial(connector->pool, dial->server, &dial->addresses.items[i],
                                        &dial->conns[i], &error);
         if (err != KM_OK) {
-            km_failures_add(connector->failures, dial->server, err, "%s", error.reason);
+            km_failures_add(connector->failures, dial->server, err, "%s", KM_ERROR_TEXT(&error));
             dial->head_start_end = km_now_ms();
         }
     }

@@ -18,9 +18,9 @@
 #include <string.h>
 
 #define MEMBER_FORM "<name> <zone> <client host:port> <peer host:port>"
-#define NO_WILDCARD                                                                   \
-    "an address that others can connect to; a wildcard belongs in listen_address or " \
-    "peer_listen_address"
+#define NO_WILDCARD                                   \
+    "an address that others can connect to" KM_REMEDY \
+    "a wildcard belongs in listen_address or peer_listen_address"
 
 /* Parses a line of [members]: id = name zone host:port host:port */
 static enum km_err each_member(void *target, const char *name, const char *value,
@@ -253,7 +253,7 @@ static enum km_err read_and_check(const char *path, struct km_server_conf *conf,
         return km_fail(error, KM_ERR_NOMEM, "%s", km_err_text(KM_ERR_NOMEM));
     if (check_settings(conf, &cause) != KM_OK ||
         km_conf_hsm_check(&conf->hsm, conf->cluster, &cause) != KM_OK) {
-        km_error_set(&cause, "%s: %s", path, cause.reason);
+        km_error_amend(&cause, "%s: %s", path, cause.cause);
         return km_fail_from(error, KM_ERR_CONF, &cause);
     }
     return KM_OK;
@@ -287,7 +287,7 @@ enum km_err km_server_conf_read_hsm(const char *path, struct km_server_conf *ret
 
     enum km_err err = km_conf_read(path, hsm, ret, error);
     if (!err && km_conf_hsm_check(&ret->hsm, NULL /* cluster */, error) != KM_OK)
-        err = km_fail(error, KM_ERR_CONF, "%s: %s", path, error->reason);
+        err = km_fail_amended(error, KM_ERR_CONF, "%s: %s", path, error->cause);
     if (err)
         km_server_conf_fini(ret);
     return err;

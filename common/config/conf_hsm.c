@@ -152,7 +152,8 @@ enum km_err km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, stru
     if (!hsm->is_there)
         return KM_OK;
     if (missing)
-        return km_fail(error, KM_ERR_CONF, "hsm: %s: is missing; the section requires it", missing);
+        return km_fail(error, KM_ERR_CONF,
+                       "hsm: %s: is missing" KM_REMEDY "the section requires it", missing);
     if (!hsm->preset || km_hsm_preset(hsm->preset, &hsm->conf.quirks) != KM_OK)
         return km_fail(error, KM_ERR_CONF, "hsm: preset: %s, expected one of%s",
                        hsm->preset ? hsm->preset : "is missing", km_hsm_preset_names);

@@ -52,11 +52,10 @@ enum km_err km_hsm_check_cluster_name(const struct km_hsm_conf *conf, struct km_
 
     if (!conf->quirks.has_short_labels || strlen(conf->cluster) <= max)
         return KM_OK;
-    return km_fail(
-        error, KM_ERR_CONF,
-        "the name of cluster %s does not fit into this HSM's labels; use a cluster whose "
-        "name has at most %zu characters",
-        conf->cluster, max);
+    return km_fail(error, KM_ERR_CONF,
+                   "the name of cluster %s does not fit into this HSM's labels" KM_REMEDY
+                   "use a cluster whose name has at most %zu characters",
+                   conf->cluster, max);
 }
 
 /* If a library runs one call at a time, a health check waits behind all requests. */

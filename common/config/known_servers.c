@@ -85,21 +85,21 @@ enum km_err km_known_servers_check(const struct km_known_servers *known, const c
 
         if (!is_among(server, self, members, n_members) &&
             km_sp_probe(server->address, PROBE_TIMEOUT_MS, NULL) == KM_OK)
-            km_error_set(&found, "%s, server %s answers at %s (from %s)", found.reason,
-                         server->name, server->address, server->source);
+            km_error_set(&found, "%s, server %s answers at %s (from %s)", found.cause, server->name,
+                         server->address, server->source);
     }
 
-    if (found.reason[0] == '\0' && known->unread.reason[0] != '\0')
+    if (found.cause[0] == '\0' && known->unread.cause[0] != '\0')
         return km_fail(error, KM_ERR_IO,
-                       "cannot tell whether the old cluster still runs: %.*s; run this as root, or "
-                       "repair that file, or move it away",
-                       km_error_cause_len(&known->unread), known->unread.reason);
-    if (found.reason[0] == '\0')
+                       "cannot tell whether the old cluster still runs: %s" KM_REMEDY
+                       "run this as root, or repair that file, or move it away",
+                       known->unread.cause);
+    if (found.cause[0] == '\0')
         return KM_OK;
 
     /* The limit leaves room for the caller's remedy. */
     return km_fail(error, KM_ERR_BUSY, "%.600s and may have newer keys",
-                   found.reason + strlen(", "));
+                   found.cause + strlen(", "));
 }
 
 enum km_err km_known_servers_check_new(const char *path, const char *cluster, const char *self,
@@ -114,8 +114,9 @@ enum km_err km_known_servers_check_new(const char *path, const char *cluster, co
     if (err != KM_ERR_BUSY)
         return err;
 
-    return km_fail(error, KM_ERR_BUSY,
-                   "cannot found cluster %s a second time: %s; " KM_REPLACE_SERVER_ADVICE
-                   "; to give up the old cluster, first stop all its servers",
-                   cluster, error->reason);
+    return km_fail_amended(
+        error, KM_ERR_BUSY,
+        "cannot found cluster %s a second time: %s" KM_REMEDY KM_REPLACE_SERVER_ADVICE
+        "; to give up the old cluster, first stop all its servers",
+        cluster, error->cause);
 }

@@ -113,8 +113,8 @@ enum km_err km_service_user_enter(const struct km_server_conf *conf, bool create
 
     if (!switch_user(owner.st_uid, gid, user ? user->pw_name : NULL))
         return km_fail(error, KM_ERR_IO,
-                       "cannot switch to user %u, who owns the server's files: %s; run the command "
-                       "as that user",
+                       "cannot switch to user %u, who owns the server's files: %s" KM_REMEDY
+                       "run the command as that user",
                        (unsigned)owner.st_uid, strerror(errno));
     return KM_OK;
 }

@@ -42,8 +42,8 @@ __attribute__((format(printf, 2, 3))) static bool refuse(const struct check *che
     km_error_vset(&cause, format, args);
     va_end(args);
 
-    km_error_set(&cause, "%s: %s", check->mech->name, cause.reason);
-    km_error_copy(check->error, cause.reason, cause.cause_len);
+    km_error_amend(&cause, "%s: %s", check->mech->name, cause.cause);
+    km_error_copy(check->error, &cause);
     return false;
 }
 
@@ -102,7 +102,8 @@ static bool check_fields(const struct check *check, const ProtobufCMessage *mess
         uint64_t value = measure(message, field);
 
         if (!range && value != 0)
-            return refuse(check, "%s is not defined for this mechanism; omit it", field->name);
+            return refuse(check, "%s is not defined for this mechanism" KM_REMEDY "omit it",
+                          field->name);
         if (range && value == 0 && range->min > 0)
             return refuse(check, "%s is required", field->name);
         if (range && (value < range->min || value > range->max))
@@ -164,7 +165,8 @@ static bool check_generated_iv(const struct check *check, const Kmw__Mechanism *
         return true;
 
     if (check->function != CKF_WRAP && check->function != CKF_ENCRYPT)
-        return refuse(check, "generate_iv is defined for encryption and wrapping only; omit it");
+        return refuse(check, "generate_iv is defined for encryption and wrapping only" KM_REMEDY
+                             "omit it");
     if (param->iv.len < KM_GENERATED_IV_MIN || param->iv.len > KM_GENERATED_IV_MAX)
         return refuse(check, "iv must be %d or %d bytes with generate_iv", KM_GENERATED_IV_MIN,
                       KM_GENERATED_IV_MAX);
@@ -181,7 +183,8 @@ static bool check_gcm(const struct check *check, const Kmw__Mechanism *param)
     if (is_gmac && param->tag_bits < 96) /* forgery attempts are not limited */
         return refuse(check, "tag_bits must be at least 96");
     if (is_gmac && param->aad.len > 0)
-        return refuse(check, "aad is not defined for this mechanism; pass it as the data");
+        return refuse(check,
+                      "aad is not defined for this mechanism" KM_REMEDY "pass it as the data");
 
     return check_generated_iv(check, param);
 }
@@ -193,7 +196,8 @@ static bool check_ccm(const struct check *check, const Kmw__Mechanism *param)
     if (param->tag_bits % 16 != 0)
         return refuse(check, "tag_bits must be a multiple of 16");
     if (length_bits < 64 && param->data_len >> length_bits != 0)
-        return refuse(check, "data_len does not fit in %zu bits; use a shorter nonce", length_bits);
+        return refuse(check, "data_len does not fit in %zu bits" KM_REMEDY "use a shorter nonce",
+                      length_bits);
 
     return check_generated_iv(check, param);
 }
@@ -219,7 +223,7 @@ static bool check_mac_len(const struct check *check, const Kmw__Mechanism *param
 static bool check_ecdh(const struct check *check, const Kmw__Mechanism *param)
 {
     if (param->kdf == CKD_NULL && param->shared_data.len > 0)
-        return refuse(check, "shared_data is not defined with CKD_NULL; omit it");
+        return refuse(check, "shared_data is not defined with CKD_NULL" KM_REMEDY "omit it");
     if (param->kdf != CKD_NULL && !km_kdf_hash(KM_MS_ECDH, param->kdf))
         return refuse(check, "kdf must be CKD_NULL, CKD_SHA*_KDF or CKD_SHA*_KDF_SP800");
 
@@ -422,11 +426,13 @@ static bool check_use_fields(const struct check *check, const Kmw__CryptoRequest
     if (check->function == 0)
         return refuse(check, "unknown operation %d", (int)use->operation);
     if (use->signature.len > 0 && check->function != CKF_VERIFY)
-        return refuse(check, "signature is defined for verification only; omit it");
+        return refuse(check, "signature is defined for verification only" KM_REMEDY "omit it");
     if (use->data_is_digest && check->mech->digest == CK_UNAVAILABLE_INFORMATION)
-        return refuse(check, "data_is_digest is not defined for this mechanism; omit it");
+        return refuse(check,
+                      "data_is_digest is not defined for this mechanism" KM_REMEDY "omit it");
     if (use->is_part && !has_parts[check->mech->scheme])
-        return refuse(check, "is_part is not defined for this mechanism; send the whole message");
+        return refuse(check, "is_part is not defined for this mechanism" KM_REMEDY
+                             "send the whole message");
 
     return true;
 }
@@ -482,10 +488,10 @@ static bool check_pbkdf2_work(const struct check *check, const Kmw__Mechanism *p
     size_t blocks = count_blocks(check->mech, param, output_len);
 
     if (param->iterations * blocks > KM_PBKDF2_WORK_MAX)
-        return refuse(
-            check,
-            "iterations times output blocks exceeds the limit of %u; use at most %zu iterations",
-            KM_PBKDF2_WORK_MAX, KM_PBKDF2_WORK_MAX / blocks);
+        return refuse(check,
+                      "iterations times output blocks exceeds the limit of %u" KM_REMEDY
+                      "use at most %zu iterations",
+                      KM_PBKDF2_WORK_MAX, KM_PBKDF2_WORK_MAX / blocks);
     return true;
 }
 
@@ -504,9 +510,10 @@ static bool check_sp800_work(const struct check *check, const Kmw__Mechanism *pa
     }
 
     if (input_len * blocks > KM_SP800_WORK_MAX)
-        return refuse(
-            check, "bytes in parts times output blocks exceeds the limit of %u; shorten the input",
-            KM_SP800_WORK_MAX);
+        return refuse(check,
+                      "bytes in parts times output blocks exceeds the limit of %u" KM_REMEDY
+                      "shorten the input",
+                      KM_SP800_WORK_MAX);
     return true;
 }
 

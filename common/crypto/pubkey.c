@@ -39,16 +39,17 @@ CK_RV km_rsa_check_public(const BIGNUM *n, const BIGNUM *e, int bits_min, int bi
 {
     if (BN_num_bits(n) < bits_min || BN_num_bits(n) > bits_max)
         return km_fail_rv(error, CKR_KEY_SIZE_RANGE,
-                          "CKA_MODULUS has %d bits; use an RSA key of %d to %d bits",
+                          "CKA_MODULUS has %d bits" KM_REMEDY "use an RSA key of %d to %d bits",
                           BN_num_bits(n), bits_min, bits_max);
     if (!BN_is_odd(n))
         return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_MODULUS,
-                              "is even; check that it is big-endian");
+                              "is even" KM_REMEDY "check that it is big-endian");
     if (!BN_is_odd(e) || BN_is_one(e) || BN_num_bits(e) > EXPONENT_BITS_MAX)
-        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
-                          "CKA_PUBLIC_EXPONENT must be odd, at least 3 and at most %d bits long; "
-                          "use a key with 65537",
-                          EXPONENT_BITS_MAX);
+        return km_fail_rv(
+            error, CKR_ATTRIBUTE_VALUE_INVALID,
+            "CKA_PUBLIC_EXPONENT must be odd, at least 3 and at most %d bits long" KM_REMEDY
+            "use a key with 65537",
+            EXPONENT_BITS_MAX);
 
     return CKR_OK;
 }
@@ -153,11 +154,11 @@ CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct k
     const struct km_param_set *param_set = km_param_set_find(key_type, params->data, params->len);
     const uint8_t *raw = km_public_value(param_set, value->data, value->len);
     if (!raw)
-        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
-                          "%s is not in the form of a public key for %s; give %s of %zu bytes",
-                          km_attr_name(km_public_attr(key_type)), param_set->name,
-                          key_type == CKK_EC ? "an uncompressed point" : "the raw key",
-                          param_set->public_len);
+        return km_fail_rv(
+            error, CKR_ATTRIBUTE_VALUE_INVALID,
+            "%s is not in the form of a public key for %s" KM_REMEDY "give %s of %zu bytes",
+            km_attr_name(km_public_attr(key_type)), param_set->name,
+            key_type == CKK_EC ? "an uncompressed point" : "the raw key", param_set->public_len);
     if (key_type == CKK_EC)
         pkey = build_ec(libctx, param_set, raw);
     else
@@ -167,7 +168,7 @@ CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct k
     ERR_clear_error();
     if (!pkey)
         return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
-                          "%s is not a valid public key for %s; check it and %s",
+                          "%s is not a valid public key for %s" KM_REMEDY "check it and %s",
                           km_attr_name(km_public_attr(key_type)), param_set->name,
                           km_attr_name(km_param_set_attr(key_type)));
 

@@ -11,7 +11,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#define CAUSE_MAX (2 * KM_ERROR_REASON_MAX) /* a cause may quote an error */
+#define CAUSE_MAX (2 * KM_ERROR_CAUSE_MAX) /* a cause may quote an error */
 #define HOUR_MS (3600 * UINT64_C(1000))
 #define MIB (UINT64_C(1) << 20)
 

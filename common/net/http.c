@@ -183,7 +183,7 @@ static bool authenticate(struct km_http *http, struct MHD_Connection *connection
 
     km_tls_unref(tls);
     if (err) {
-        KM_LOG_LIMITED(KM_LOG_WARN, "refused a request to http_address: %s", error.reason);
+        KM_LOG_LIMITED(KM_LOG_WARN, "refused a request to http_address: %s", KM_ERROR_TEXT(&error));
         return false;
     }
 
@@ -390,7 +390,8 @@ void km_http_set_tls(struct km_http *http, struct km_tls *tls)
 
     enum km_err err = km_http_tls_load(tls, http->certificate_path, &own, &error);
     if (err) {
-        km_log(KM_LOG_WARN, "http_address keeps its previous certificate: %s", error.reason);
+        km_log(KM_LOG_WARN, "http_address keeps its previous certificate: %s",
+               KM_ERROR_TEXT(&error));
         km_issuer_fini(&own);
     }
 

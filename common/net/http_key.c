@@ -100,7 +100,8 @@ enum km_err km_http_tls_load(const struct km_tls *tls, const char *path, struct 
     /* Prometheus trusts these exact bytes, so they must not change with a restart. */
     KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_file(path, "re");
     if (!file && km_file_exists(path))
-        return km_fail(error, KM_ERR_IO, "cannot read %s: %s; give it to the server's user", path,
+        return km_fail(error, KM_ERR_IO,
+                       "cannot read %s: %s" KM_REMEDY "give it to the server's user", path,
                        km_openssl_reason());
 
     ret->cert = read_certificate(file, ret->key);

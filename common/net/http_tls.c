@@ -80,7 +80,7 @@ static int on_message(gnutls_session_t session, unsigned type, unsigned when, un
     else if (km_handshake_check(TLS1_3_VERSION, type, km_bytes(body->data, body->size), &error))
         return 0;
 
-    KM_LOG_LIMITED(KM_LOG_WARN, "refused a handshake at http_address: %s", error.reason);
+    KM_LOG_LIMITED(KM_LOG_WARN, "refused a handshake at http_address: %s", KM_ERROR_TEXT(&error));
     return GNUTLS_E_CERTIFICATE_ERROR;
 }
 

@@ -58,7 +58,7 @@ enum km_err kmip_tls_load(const char *path, SSL_CTX **ret, struct km_error *erro
 {
     if (access(path, R_OK) != 0)
         return km_fail(error, KM_ERR_TLS,
-                       "cannot read %s: %s; `keymoot kmip issue --host` writes it", path,
+                       "cannot read %s: %s" KM_REMEDY "`keymoot kmip issue --host` writes it", path,
                        strerror(errno));
     if (km_file_is_exposed(path))
         return km_fail(error, KM_ERR_TLS, KM_FILE_EXPOSED, path, KM_SHELL_WORD(path));
@@ -69,10 +69,11 @@ enum km_err kmip_tls_load(const char *path, SSL_CTX **ret, struct km_error *erro
     ERR_clear_error();
     if (!is_loaded) {
         SSL_CTX_free(ctx);
-        return km_fail(error, KM_ERR_TLS,
-                       "%s must contain a private key, its certificate and the KMIP CA's "
-                       "certificate; `keymoot kmip issue --host` writes it",
-                       path);
+        return km_fail(
+            error, KM_ERR_TLS,
+            "%s must contain a private key, its certificate and the KMIP CA's certificate" KM_REMEDY
+            "`keymoot kmip issue --host` writes it",
+            path);
     }
 
     *ret = ctx;
@@ -90,7 +91,8 @@ static enum km_err explain_failure(const SSL *ssl, struct km_error *error)
         return KM_ERR_CLOSED;
     if (BIO_number_read(SSL_get_rbio(ssl)) > HANDSHAKE_BYTES_MAX)
         return km_fail(error, KM_ERR_TLS,
-                       "it sent more than %d bytes; give the client only its own certificate",
+                       "it sent more than %d bytes" KM_REMEDY
+                       "give the client only its own certificate",
                        HANDSHAKE_BYTES_MAX);
     if (km_handshake_refusal())
         return km_fail(error, KM_ERR_TLS, "%s", km_handshake_refusal());
@@ -104,7 +106,8 @@ static enum km_err explain_failure(const SSL *ssl, struct km_error *error)
         remedy = "check that the client trusts ca.pem, that it uses a --host of `keymoot kmip "
                  "issue`, and that the gateway's certificate has not expired";
 
-    return km_fail(error, KM_ERR_TLS, "%s; %s", reason ? reason : "the connection ended", remedy);
+    return km_fail(error, KM_ERR_TLS, "%s" KM_REMEDY "%s", reason ? reason : "the connection ended",
+                   remedy);
 }
 
 /* SSL_accept does not return while input is waiting, and it accepts megabytes of empty records. */

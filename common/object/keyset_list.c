@@ -90,7 +90,8 @@ bool km_keyset_mode_conflicts(int mode, const struct km_keyset_list *listed, str
         return false;
 
     km_error_set(error,
-                 "the cluster's key sets were made in %s mode; set mode = %s in [hsm] and restart",
+                 "the cluster's key sets were made in %s mode" KM_REMEDY
+                 "set mode = %s in [hsm] and restart",
                  mode_name(listed->mode), mode_name(listed->mode));
     return true;
 }
@@ -109,7 +110,8 @@ bool km_keyset_list_conflicts(const struct km_keyset_list *held,
             continue;
 
         km_error_set(error,
-                     "key set %u in this HSM %s; run keymoot hsm discard, then keymoot hsm join",
+                     "key set %u in this HSM %s" KM_REMEDY
+                     "run keymoot hsm discard, then keymoot hsm join",
                      set->number,
                      own->is_damaged ? "has a duplicate label or an unusable key"
                                      : "differs from the cluster's");
@@ -130,7 +132,7 @@ bool km_keyset_list_admits(const struct km_keyset_list *held, const struct km_ke
         return true;
 
     if (km_keyset_list_find(held, current->number)) {
-        km_error_set(error, "key set %u in this HSM is incomplete; run keymoot hsm join",
+        km_error_set(error, "key set %u in this HSM is incomplete" KM_REMEDY "run keymoot hsm join",
                      current->number);
         return false;
     }
@@ -142,7 +144,8 @@ bool km_keyset_list_admits(const struct km_keyset_list *held, const struct km_ke
             return true;
 
     km_error_set(error,
-                 "this HSM lacks key set %u; run keymoot hsm join with a sponsor that has it%s",
+                 "this HSM lacks key set %u" KM_REMEDY
+                 "run keymoot hsm join with a sponsor that has it%s",
                  current->number,
                  km_keyset_list_newest(held) > current->number
                      ? ", or restore a newer backup if you restored an old one"

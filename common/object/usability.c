@@ -12,12 +12,12 @@
 #define EXPORT (KM_USE_READ | KM_USE_BE_WRAPPED)
 #define STATE(name) KMW__KEY_STATE__KEY_##name
 
-static const char compromised[] =
-    "the key is revoked: compromised; use another key or version from `keymoot key list`";
-static const char deactivated[] =
-    "the key is revoked: deactivated; use another key or version from `keymoot key list`";
+static const char compromised[] = "the key is revoked: compromised" KM_REMEDY
+                                  "use another key or version from `keymoot key list`";
+static const char deactivated[] = "the key is revoked: deactivated" KM_REMEDY
+                                  "use another key or version from `keymoot key list`";
 static const char suspended[] =
-    "the key is suspended; see `keymoot key list`, and ask an officer about resuming it";
+    "the key is suspended" KM_REMEDY "see `keymoot key list`, and ask an officer about resuming it";
 static const char outside_dates[] = "today is not within the key's CKA_START_DATE and CKA_END_DATE";
 
 /* In the order of enum km_restriction. */
@@ -42,17 +42,18 @@ static const struct {
      "the session key equals, or was made from, a token key that is suspended, revoked or "
      "destroyed"},
     {KM_DELETED, STATE(DELETED), 0,
-     "this version of the secret is deleted; `keymoot secret history --undelete` restores it"},
+     "this version of the secret is deleted" KM_REMEDY
+     "`keymoot secret history --undelete` restores it"},
     {KM_AWAITS_ERASURE, STATE(SUSPENDED), 0,
-     "the key is scheduled for destruction; `keymoot key destroy --cancel` restores it"},
+     "the key is scheduled for destruction" KM_REMEDY "`keymoot key destroy --cancel` restores it"},
 
     {KM_AWAITS_BACKUP, STATE(PRE_ACTIVATION), 0,
-     "this version is in the pre-activation state until it is backed up; run `keymoot backup "
-     "create`"},
+     "this version is in the pre-activation state until it is backed up" KM_REMEDY
+     "run `keymoot backup create`"},
 
     /* Most KMIP clients fetch a key without ever activating it. */
     {KM_AWAITS_ACTIVATION, STATE(PRE_ACTIVATION), EXPORT,
-     "the key is not activated yet; send KMIP's Activate first"},
+     "the key is not activated yet" KM_REMEDY "send KMIP's Activate first"},
 
     {KM_BEFORE_START_DATE, STATE(PRE_ACTIVATION), EXPORT | KM_USE_COPY, outside_dates},
     {KM_AFTER_END_DATE, STATE(DEACTIVATED), PROCESS | EXPORT | KM_USE_COPY, outside_dates},

@@ -101,8 +101,11 @@ CK_RV km_attr_refuse(struct km_error *error, CK_RV rv, CK_ATTRIBUTE_TYPE type, c
 
     km_error_set_constant(error, problem);
     if (name)
-        return km_fail_rv(error, rv, "%s %s", name, error->reason);
-    return km_fail_rv(error, rv, "attribute 0x%lx %s", type, error->reason);
+        km_error_amend(error, "%s %s", name, error->cause);
+    else
+        km_error_amend(error, "attribute 0x%lx %s", type, error->cause);
+    error->rv = rv;
+    return rv;
 }
 
 static int default_of(const struct km_attr_row *row, const Kmw__Template *template,

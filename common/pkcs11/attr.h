@@ -112,14 +112,17 @@ const char *km_attr_name(CK_ATTRIBUTE_TYPE type);
 CK_RV km_attr_refuse(struct km_error *error, CK_RV rv, CK_ATTRIBUTE_TYPE type, const char *problem);
 
 /* Problems that both the module and the server report with km_attr_refuse. */
-#define KM_ATTR_IS_MISSING "is missing; add it to the template"
-#define KM_ATTR_IS_FOREIGN "is not valid for this type of object; remove it from the template"
-#define KM_ATTR_IS_READ_ONLY "cannot be specified for this operation; remove it from the template"
-#define KM_ATTR_IS_MALFORMED "has a malformed value; check its length and encoding"
-#define KM_ATTR_IS_REPEATED "appears twice with different values; remove one"
-#define KM_ATTR_IS_UNSUPPORTED "is not supported for this class; see the mechanism list"
+#define KM_ATTR_IS_MISSING "is missing" KM_REMEDY "add it to the template"
+#define KM_ATTR_IS_FOREIGN \
+    "is not valid for this type of object" KM_REMEDY "remove it from the template"
+#define KM_ATTR_IS_READ_ONLY \
+    "cannot be specified for this operation" KM_REMEDY "remove it from the template"
+#define KM_ATTR_IS_MALFORMED "has a malformed value" KM_REMEDY "check its length and encoding"
+#define KM_ATTR_IS_REPEATED "appears twice with different values" KM_REMEDY "remove one"
+#define KM_ATTR_IS_UNSUPPORTED "is not supported for this class" KM_REMEDY "see the mechanism list"
 #define KM_ATTR_NEEDS_SO "can be set to true only by the SO"
-#define KM_ATTR_MISMATCHES_KEY "does not match the key; correct it or remove it from the template"
+#define KM_ATTR_MISMATCHES_KEY \
+    "does not match the key" KM_REMEDY "correct it or remove it from the template"
 
 /* Returns the whole table, which has `*ret_n` rows. */
 const struct km_attr_row *km_attr_rows(size_t *ret_n);

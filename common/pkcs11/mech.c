@@ -205,9 +205,9 @@ CK_RV km_secret_len_refuse(struct km_error *error, CK_RV rv, CK_KEY_TYPE type, s
 
     km_error_set(error, "CKA_VALUE has %zu bytes, but this CKA_KEY_TYPE needs %zu", len, row->min);
     if (row->max > row->min)
-        km_error_set(error, "%s to %zu", error->reason, row->max);
+        km_error_amend(error, "%s to %zu", error->cause, row->max);
     if (row->step > 1)
-        km_error_set(error, "%s in steps of %zu", error->reason, row->step);
+        km_error_amend(error, "%s in steps of %zu", error->cause, row->step);
 
     error->rv = rv;
     return rv;

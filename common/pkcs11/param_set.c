@@ -134,12 +134,12 @@ CK_RV km_param_set_refuse_curve(struct km_error *error, CK_RV rv, CK_KEY_TYPE ke
 
     for (size_t i = 0; i < N_PARAM_SETS; i++)
         if (table[i].key_type == key_type)
-            km_error_set(&curves, "%s %s", curves.reason, table[i].name);
+            km_error_set(&curves, "%s %s", curves.cause, table[i].name);
 
     return km_fail_rv(error, rv,
-                      "CKA_EC_PARAMS is not a supported curve of this CKA_KEY_TYPE; use the "
-                      "DER-encoded OID of one of:%s",
-                      curves.reason);
+                      "CKA_EC_PARAMS is not a supported curve of this CKA_KEY_TYPE" KM_REMEDY
+                      "use the DER-encoded OID of one of:%s",
+                      curves.cause);
 }
 
 CK_RV km_param_set_check(CK_KEY_TYPE key_type, const uint8_t *value, size_t len,
@@ -152,7 +152,7 @@ CK_RV km_param_set_check(CK_KEY_TYPE key_type, const uint8_t *value, size_t len,
                               KM_ATTR_IS_MALFORMED);
     if (!km_key_type_is_curve(key_type))
         return km_attr_refuse(error, CKR_PARAMETER_SET_NOT_SUPPORTED, CKA_PARAMETER_SET,
-                              "is unknown; use a CKP_* value of this CKA_KEY_TYPE");
+                              "is unknown" KM_REMEDY "use a CKP_* value of this CKA_KEY_TYPE");
 
     CK_RV rv =
         km_param_set_is_named(value, len) ? CKR_CURVE_NOT_SUPPORTED : CKR_DOMAIN_PARAMS_INVALID;

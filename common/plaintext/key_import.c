@@ -27,15 +27,18 @@
 #define WITNESSES_MAX 40    /* each one factors a valid key with probability 1/2 or more */
 
 /* Reasons. They never contain a part of the key. */
-#define DAMAGED "; the key is damaged or combines parts of different keys, so export it again"
+#define DAMAGED \
+    KM_REMEDY "the key is damaged or combines parts of different keys, so export it again"
 #define WRONG_EXPONENT \
     "CKA_PRIVATE_EXPONENT does not match CKA_MODULUS and CKA_PUBLIC_EXPONENT" DAMAGED
 #define WRONG_PRODUCT "CKA_MODULUS is not the product of CKA_PRIME_1 and CKA_PRIME_2" DAMAGED
 #define WRONG_CRT \
     "CKA_EXPONENT_1, CKA_EXPONENT_2 or CKA_COEFFICIENT does not match the primes" DAMAGED
-#define MULTI_PRIME "CKA_MODULUS has more than two prime factors; use an RSA key with two primes"
-#define UNBALANCED \
-    "a factor of CKA_MODULUS is too long; use an RSA key with two primes of similar length"
+#define MULTI_PRIME \
+    "CKA_MODULUS has more than two prime factors" KM_REMEDY "use an RSA key with two primes"
+#define UNBALANCED                                  \
+    "a factor of CKA_MODULUS is too long" KM_REMEDY \
+    "use an RSA key with two primes of similar length"
 
 struct rsa_numbers {
     BIGNUM *n;
@@ -199,7 +202,8 @@ static const char *complete_numbers(struct rsa_numbers *r, BN_CTX *ctx)
 
     const char *problem = problem_of_factors(r, ctx);
     if (!problem && !compute_crt(r, ctx))
-        return "CKA_PRIME_1 and CKA_PRIME_2 are not two different primes; use another key";
+        return "CKA_PRIME_1 and CKA_PRIME_2 are not two different primes" KM_REMEDY
+               "use another key";
     return problem;
 }
 
@@ -348,7 +352,7 @@ static CK_RV build_rsa(const Kml__Metadata *metadata, Kml__Attr *const *secrets,
 
     if (problem) {
         km_error_set_constant(error, problem);
-        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID, "%s", error->reason);
+        return error->rv = CKR_ATTRIBUTE_VALUE_INVALID;
     }
 
     EVP_PKEY *pkey = rsa_from(&r);
@@ -399,8 +403,8 @@ static CK_RV build_ec(const struct km_param_set *param_set, Kml__Attr *const *se
     EVP_PKEY *pkey = km_ec_from_scalar(param_set, d);
     if (!pkey)
         return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
-                          "CKA_VALUE is zero or not below the order of %s; give the big-endian "
-                          "scalar, and check CKA_EC_PARAMS",
+                          "CKA_VALUE is zero or not below the order of %s" KM_REMEDY
+                          "give the big-endian scalar, and check CKA_EC_PARAMS",
                           param_set->name);
 
     return take_if_valid(pkey, ret, error);
@@ -432,7 +436,8 @@ static CK_RV refuse_len(struct km_error *error, const struct km_param_set *param
                         CK_ATTRIBUTE_TYPE type, size_t len, size_t expected)
 {
     return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
-                      "%s has %zu bytes, but %s needs %zu; give the raw value without DER encoding",
+                      "%s has %zu bytes, but %s needs %zu" KM_REMEDY
+                      "give the raw value without DER encoding",
                       km_attr_name(type), len, param_set->name, expected);
 }
 
@@ -455,7 +460,7 @@ static CK_RV build_raw(const struct km_param_set *param_set, Kml__Attr *const *s
                                                             value->data, value->len);
     if (!pkey && seed && value)
         return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_VALUE,
-                              "does not match CKA_SEED; give only one of them");
+                              "does not match CKA_SEED" KM_REMEDY "give only one of them");
 
     return take_if_valid(pkey, ret, error);
 }

@@ -58,7 +58,8 @@ CK_RV km_secret_describe(const struct km_algorithms *crypto, const struct km_sec
     if (metadata->key_type == CKK_AES_XTS &&
         CRYPTO_memcmp(value->data, value->data + value->len / 2, value->len / 2) == 0)
         return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_VALUE,
-                              "has two equal halves, which makes XTS insecure; use another key");
+                              "has two equal halves, which makes XTS insecure" KM_REMEDY
+                              "use another key");
     if (km_metadata_ulong(metadata, CKA_VALUE_LEN, value->len) != value->len)
         return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_VALUE_LEN,
                               KM_ATTR_MISMATCHES_KEY);

@@ -57,15 +57,17 @@ enum km_err km_query_complete(struct km_query *query, struct km_error *error)
     bool has_token = has_object || (KM_ACTION_BIT(query->action) & KM_ACTIONS_ON_TOKEN);
 
     if (has_token && !query->token)
-        return km_fail(error, KM_ERR_ARG, "the action %s applies to a token; name the token",
-                       action);
+        return km_fail(error, KM_ERR_ARG,
+                       "the action %s applies to a token" KM_REMEDY "name the token", action);
     if (!has_token && (query->token || query->is_owner))
         return km_fail(error, KM_ERR_ARG,
-                       "the action %s does not apply to a token; leave out token and owner",
+                       "the action %s does not apply to a token" KM_REMEDY
+                       "leave out token and owner",
                        action);
     if (!has_object && query->class)
         return km_fail(error, KM_ERR_ARG,
-                       "the action %s does not apply to a key; leave out the class", action);
+                       "the action %s does not apply to a key" KM_REMEDY "leave out the class",
+                       action);
 
     if (has_object && !query->class)
         query->class = "";
@@ -206,7 +208,7 @@ struct findings {
 static void report_if_failed(struct findings *findings, enum km_err err)
 {
     if (err) {
-        findings->report(findings->context, findings->last.reason);
+        findings->report(findings->context, &findings->last);
         findings->n++;
     }
 }
@@ -226,8 +228,8 @@ static enum km_err run_test(const struct km_policy *policy, const struct km_poli
         return KM_OK;
 
     return km_fail_at(error, test->position,
-                      "test failed: %s %s: expected %s%s%s, got %s by rule %s; correct the rules "
-                      "or the test (keymoot policy explain gives details)",
+                      "test failed: %s %s: expected %s%s%s, got %s by rule %s" KM_REMEDY
+                      "correct the rules or the test (keymoot policy explain gives details)",
                       query.who, km_action_name(query.action), km_verdict_names[test->expected],
                       test->rule ? " by rule " : "", test->rule ? test->rule : "",
                       km_verdict_names[verdict.outcome],
@@ -247,11 +249,10 @@ size_t km_policy_report_errors(const struct km_policy *policy, uint64_t now_ms,
     return all.n;
 }
 
-/* A km_finding_fn that keeps the last message about a shadowed class in a km_error. The names of
- * classes have no semicolon, so the first one begins the remedy. */
-static void keep_finding(void *error, const char *message)
+/* A km_finding_fn that keeps the last finding in a km_error. */
+static void keep_finding(void *error, const struct km_error *finding)
 {
-    km_error_set_constant(error, message);
+    km_error_copy(error, finding);
 }
 
 enum km_err km_policy_check(const struct km_policy *policy, uint64_t now_ms, struct km_error *error)
@@ -302,26 +303,28 @@ static enum km_err check_selector(const char *id, const struct km_selector *sele
                                   struct km_error *error)
 {
     if (selector->until_ms != 0 && selector->until_ms <= now_ms)
-        return km_fail_at(error, position, "warning: %s has expired; remove it", id);
+        return km_fail_at(error, position, "warning: %s has expired" KM_REMEDY "remove it", id);
 
     for (size_t i = 0; i < selector->who.n; i++)
         if (km_has_role(selector->who.items[i], KM_ROLE_SERVER))
-            return km_fail_at(error, position,
-                              "warning: %s never applies to servers; remove them from its who", id);
+            return km_fail_at(
+                error, position,
+                "warning: %s never applies to servers" KM_REMEDY "remove them from its who", id);
 
     bool has_clients = selector->who.n == 0 || (km_who_actions(&selector->who) & KM_ACTIONS_USE);
     if (selector->is_owner_only && !has_clients)
         return km_fail_at(error, position,
-                          "warning: %s never applies, because only clients own tokens; remove "
-                          "owner_only",
+                          "warning: %s never applies, because only clients own tokens" KM_REMEDY
+                          "remove owner_only",
                           id);
 
     const char *action = impossible_action(selector, actions_in_scope(selector));
     if (action)
-        return km_fail_at(error, position,
-                          "warning: %s never applies to %s, which has no such token or class; move "
-                          "the action to an entry without token, owner_only and class",
-                          id, action);
+        return km_fail_at(
+            error, position,
+            "warning: %s never applies to %s, which has no such token or class" KM_REMEDY
+            "move the action to an entry without token, owner_only and class",
+            id, action);
     return KM_OK;
 }
 
@@ -344,19 +347,20 @@ static enum km_err check_rule(const struct km_rule *rule, uint64_t now_ms, struc
 
     if (action && !rule->forbids)
         return km_fail_at(error, rule->position,
-                          "warning: %s allows %s, which no role in its who can perform; remove the "
-                          "action, or name another role",
+                          "warning: %s allows %s, which no role in its who can perform" KM_REMEDY
+                          "remove the action, or name another role",
                           rule->id, action);
     if (action && !(selector->actions & with_implied(km_who_actions(&selector->who))))
-        return km_fail_at(error, rule->position,
-                          "warning: %s forbids only actions that no role in its who can perform; "
-                          "name other actions, or another role",
-                          rule->id);
+        return km_fail_at(
+            error, rule->position,
+            "warning: %s forbids only actions that no role in its who can perform" KM_REMEDY
+            "name other actions, or another role",
+            rule->id);
     if (!rule->forbids && selector->classes.n > 0 &&
         impossible_action(selector, ~KM_ACTION_BIT(KM_ACTION_DELETE_TOKEN)))
         return km_fail_at(error, rule->position,
-                          "warning: %s cannot allow delete-token for a class; move the action to a "
-                          "rule without class",
+                          "warning: %s cannot allow delete-token for a class" KM_REMEDY
+                          "move the action to a rule without class",
                           rule->id);
 
     return check_selector(rule->id, selector, rule->position, now_ms, error);
@@ -393,7 +397,8 @@ static enum km_err check_bypass(const struct km_policy *policy, const struct byp
         return KM_OK;
 
     return km_fail_at(error, entry->position,
-                      "warning: %s demands approval for policy, but one %s; add the action %s",
+                      "warning: %s demands approval for policy, but one %s" KM_REMEDY
+                      "add the action %s",
                       entry->id, bypass->text, km_action_name(bypass->action));
 }
 
@@ -422,7 +427,7 @@ static enum km_err check_spare_approver(const struct km_policy *policy, struct k
         return KM_OK;
     return km_fail_at(error, entry->position,
                       "warning: %s needs every approver, so one lost key blocks all changes of the "
-                      "policy; add a spare approver",
+                      "policy" KM_REMEDY "add a spare approver",
                       entry->id);
 }
 
@@ -492,7 +497,7 @@ static enum km_err check_spare_custodian(const struct km_policy *policy, struct 
         return KM_OK;
     return km_fail_at(error, policy->custodians.position,
                       "warning: the quorum needs every custodian, so one lost key makes the "
-                      "backups useless; add a spare custodian");
+                      "backups useless" KM_REMEDY "add a spare custodian");
 }
 
 static enum km_err check_backup_timer(const struct km_policy *policy, uint64_t now_ms,
@@ -504,12 +509,12 @@ static enum km_err check_backup_timer(const struct km_policy *policy, uint64_t n
         return KM_OK;
     if (entry && policy->custodians.n == 0)
         return km_fail_at(error, entry->position,
-                          "warning: %s stops the backup timer; pin the timer's custodians under "
-                          "\"custodians\"",
+                          "warning: %s stops the backup timer" KM_REMEDY
+                          "pin the timer's custodians under \"custodians\"",
                           entry->id);
-    return km_fail_at(
-        error, policy->private->rules_position,
-        "warning: the rules stop the backup timer; allow an operator the action backup");
+    return km_fail_at(error, policy->private->rules_position,
+                      "warning: the rules stop the backup timer" KM_REMEDY
+                      "allow an operator the action backup");
 }
 
 static bool covers_every_policy_change(const struct km_selector *selector)
@@ -532,9 +537,10 @@ static enum km_err check_policy_needs_approval(const struct km_policy *policy,
         if (covers_every_policy_change(&policy->approvals[i].selector))
             return KM_OK;
 
-    return km_fail_at(error, policy->approvals[0].position,
-                      "warning: one officer can remove these approvals; add an entry for the "
-                      "action policy without who, except, from, hours or until");
+    return km_fail_at(
+        error, policy->approvals[0].position,
+        "warning: one officer can remove these approvals" KM_REMEDY
+        "add an entry for the action policy without who, except, from, hours or until");
 }
 
 static enum km_err check_alert(const struct km_alert_rule *alert, uint64_t now_ms,
@@ -549,8 +555,8 @@ static enum km_err check_alert(const struct km_alert_rule *alert, uint64_t now_m
 
     if (!(alert->selector.actions & watched))
         return km_fail_at(error, alert->position,
-                          "warning: %s lists no action that \"when: %s\" watches; remove its "
-                          "action",
+                          "warning: %s lists no action that \"when: %s\" watches" KM_REMEDY
+                          "remove its action",
                           alert->id, km_alert_kinds[alert->kind]);
     return check_selector(alert->id, &alert->selector, alert->position, now_ms, error);
 }
@@ -560,8 +566,8 @@ static enum km_err check_has_keys(const struct km_jwt_issuer *issuer, struct km_
     if (issuer->n_keys > 0 || issuer->source.url)
         return KM_OK;
     return km_fail_at(error, issuer->position,
-                      "warning: issuer %s has no keys, so it admits no workload; add them, or "
-                      "replace \"keys\" with \"keys_url\"",
+                      "warning: issuer %s has no keys, so it admits no workload" KM_REMEDY
+                      "add them, or replace \"keys\" with \"keys_url\"",
                       issuer->name);
 }
 
@@ -580,7 +586,7 @@ static enum km_err check_has_rule(const struct km_policy *policy,
     }
 
     return km_fail_at(error, workload->position,
-                      "warning: no rule allows %s anything; add one to \"rules\"", who);
+                      "warning: no rule allows %s anything" KM_REMEDY "add one to \"rules\"", who);
 }
 
 size_t km_policy_report_warnings(const struct km_policy *policy, uint64_t now_ms,

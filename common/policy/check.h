@@ -35,7 +35,7 @@ struct km_further_effect {
 extern const struct km_further_effect km_further_effects[];
 
 /* Receives a message of the form "LINE:COLUMN: cause". */
-typedef void km_finding_fn(void *context, const char *message);
+typedef void km_finding_fn(void *context, const struct km_error *finding);
 
 /* Completes a query that a person wrote, so that it is one that a server could make. Errors:
  * KM_ERR_ARG if it lacks a token that the action has, or has a token or class that it has not. */

@@ -135,21 +135,22 @@ static enum km_err check_workload(const struct km_workload_rule *rule, struct km
 
     if (service && !names_account(&rule->claims, service, true /* trusts_email */))
         return km_fail_at(error, rule->position,
-                          "other customers of %s could become client/%s; add the claim %s, "
-                          "without *",
+                          "other customers of %s could become client/%s" KM_REMEDY
+                          "add the claim %s, without *",
                           service->host, rule->client, service->claims[0].name);
 
     /* An account can have an address that belongs to someone else (OpenID Connect Core 5.1). */
     if (service && !names_account(&rule->claims, service, demands_verified_email(rule)))
-        return km_fail_at(error, rule->position,
-                          "an account at %s with an unverified address could become client/%s; "
-                          "add typed_claims: {email_verified: true}, or the claim sub",
-                          service->host, rule->client);
+        return km_fail_at(
+            error, rule->position,
+            "an account at %s with an unverified address could become client/%s" KM_REMEDY
+            "add typed_claims: {email_verified: true}, or the claim sub",
+            service->host, rule->client);
 
     if (!restricts(&rule->claims))
         return km_fail_at(error, rule->position,
-                          "every JWT of issuer %s would become client/%s; name the workload in a "
-                          "claim such as sub",
+                          "every JWT of issuer %s would become client/%s" KM_REMEDY
+                          "name the workload in a claim such as sub",
                           rule->issuer->name, rule->client);
     return KM_OK;
 }
@@ -166,7 +167,7 @@ static enum km_err check_distinct(const struct km_jwt_issuer *first,
         strcmp(first->audience, issuer->audience) == 0)
         return km_fail_at(error, issuer->position,
                           "issuer %s has the same url and audience, so with keys_url one could "
-                          "claim the other's JWTs; give each its own audience",
+                          "claim the other's JWTs" KM_REMEDY "give each its own audience",
                           first->name);
 
     for (size_t i = 0; i < issuer->n_keys; i++) {
@@ -174,8 +175,8 @@ static enum km_err check_distinct(const struct km_jwt_issuer *first,
 
         if (key && key != &issuer->keys[i])
             return km_fail_at(error, issuer->position,
-                              "issuer %s already has the key %.64s for this url; list the key "
-                              "once, in one issuer with all its workloads",
+                              "issuer %s already has the key %.64s for this url" KM_REMEDY
+                              "list the key once, in one issuer with all its workloads",
                               first->name, key->id);
     }
 

@@ -17,7 +17,8 @@ static struct km_error failure;
 static void *checked(void *result)
 {
     if (!result)
-        km_error_set(&failure, "cannot load libjose: %s; install libjose 11 or later", dlerror());
+        km_error_set(&failure, "cannot load libjose: %s" KM_REMEDY "install libjose 11 or later",
+                     dlerror());
     return result;
 }
 
@@ -39,7 +40,7 @@ enum km_err km_libjose_load(struct km_error *error)
     static pthread_once_t once = PTHREAD_ONCE_INIT;
 
     pthread_once(&once, load);
-    if (failure.reason[0])
+    if (failure.cause[0])
         return km_fail_from(error, KM_ERR_UNSUPPORTED, &failure);
     return KM_OK;
 }

@@ -100,7 +100,8 @@ static bool has_free_address(struct search *search, const struct km_network *net
             return true;
 
         km_fail_at(&search->obstacle, forbid->position,
-                   LOCKOUT "%s forbids them the action %s; exempt an officer with except",
+                   LOCKOUT "%s forbids them the action %s" KM_REMEDY
+                           "exempt an officer with except",
                    forbid->id, km_action_name(query.action));
 
         const struct km_network *forbidden = km_selector_find_network(&forbid->selector, address);
@@ -157,7 +158,8 @@ static bool is_quorum_reachable(struct search *search, const struct km_approval_
 
     if (approval->within_ms < APPROVAL_MIN_MS) {
         km_fail_at(&search->obstacle, approval->position,
-                   LOCKOUT "%s leaves no time to approve a policy; set within to 1m or more",
+                   LOCKOUT "%s leaves no time to approve a policy" KM_REMEDY
+                           "set within to 1m or more",
                    approval->id);
         return false;
     }
@@ -173,8 +175,8 @@ static bool is_quorum_reachable(struct search *search, const struct km_approval_
 
     if (n < approval->need)
         km_fail_at(&search->obstacle, approval->position,
-                   LOCKOUT "%s needs %u approvers, but only %u may read a request; allow them the "
-                           "action inspect, without an end date",
+                   LOCKOUT "%s needs %u approvers, but only %u may read a request" KM_REMEDY
+                           "allow them the action inspect, without an end date",
                    approval->id, approval->need, n);
     return n >= approval->need;
 }
@@ -259,10 +261,10 @@ enum km_err km_policy_check_lockout(const struct km_policy *policy, uint64_t now
     if (search.work > WORK_MAX)
         return km_fail_at(error, position,
                           "the rules are too complex to show that an officer can still change the "
-                          "policy; put a simple rule for the officers first");
-    if (search.obstacle.reason[0] != '\0')
+                          "policy" KM_REMEDY "put a simple rule for the officers first");
+    if (search.obstacle.cause[0] != '\0')
         return km_fail_from(error, KM_ERR_CONF, &search.obstacle);
     return km_fail_at(error, position,
                       LOCKOUT "no rule allows an officer the actions policy and inspect without "
-                              "until, token, owner_only or class; add one");
+                              "until, token, owner_only or class" KM_REMEDY "add one");
 }

@@ -32,7 +32,7 @@ static void report_message(struct search *search)
     if (search->is_incomplete)
         return;
 
-    search->report(search->context, search->message.reason);
+    search->report(search->context, &search->message);
     search->n_findings++;
 }
 
@@ -144,8 +144,8 @@ static void check_shadowed(struct search *search, const struct km_key_class *cla
 
     if (earlier)
         REPORT(search, class->position,
-               "no object can get the class %s, because %s matches first; move it above %s, or "
-               "narrow that class",
+               "no object can get the class %s, because %s matches first" KM_REMEDY
+               "move it above %s, or narrow that class",
                class->name, earlier->name, earlier->name);
 }
 
@@ -164,8 +164,8 @@ static void check_labels(struct search *search, const struct km_key_class *class
         for (size_t i = 0; competes && i < class->labels.n; i++) {
             if (contains(search, earlier->labels, class->labels.items[i])) {
                 REPORT(search, class->position,
-                       "warning: objects labeled %s can get the class %s instead of %s; change the "
-                       "order of the classes, or narrow one",
+                       "warning: objects labeled %s can get the class %s instead of %s" KM_REMEDY
+                       "change the order of the classes, or narrow one",
                        class->labels.items[i], earlier->name, class->name);
                 return;
             }
@@ -206,7 +206,7 @@ static void check_token_entry(struct search *search, const struct km_token_rule 
             if (contains(search, earlier->tokens, entry->tokens.items[i])) {
                 REPORT(search, entry->position,
                        "warning: a setting for the token %s has no effect, because the entry in "
-                       "line %u has it first; move this entry above that one",
+                       "line %u has it first" KM_REMEDY "move this entry above that one",
                        entry->tokens.items[i], earlier->position.line);
                 return;
             }
@@ -224,15 +224,15 @@ static void check_selector(struct search *search, const char *id,
 {
     if (selector->except.n > 0 && contains_all(search, selector->except, selector->who))
         REPORT(search, position,
-               "warning: %s never applies, because its except covers all of its who; narrow the "
-               "except",
+               "warning: %s never applies, because its except covers all of its who" KM_REMEDY
+               "narrow the except",
                id);
 
     if (selector->tokens.n > 0 && selector->classes.n > 0 &&
         !can_have_class(search, selector->tokens, selector->classes))
         REPORT(search, position,
                "warning: %s never applies to new objects, because none in its token gets its "
-               "class; correct the token or the class",
+               "class" KM_REMEDY "correct the token or the class",
                id);
 }
 
@@ -264,8 +264,8 @@ static void check_rule(struct search *search, const struct km_rule *rule)
 
         if (other->forbids && overrides(search, &other->selector, &rule->selector)) {
             REPORT(search, rule->position,
-                   "warning: %s has no effect, because %s forbids all that it allows; a forbid "
-                   "rule always wins, so give that one an except",
+                   "warning: %s has no effect, because %s forbids all that it allows" KM_REMEDY
+                   "a forbid rule always wins, so give that one an except",
                    rule->id, other->id);
             return;
         }
@@ -280,8 +280,8 @@ static void check_test(struct search *search, const struct km_policy_test *test)
         !can_have_class(search, (struct km_patterns){&query.token, 1},
                         (struct km_patterns){&query.class, 1}))
         REPORT(search, test->position,
-               "warning: the test is for the class %s, which no new object in the token %s gets; "
-               "correct the test or the classes",
+               "warning: the test is for the class %s, which no new object in the token %s "
+               "gets" KM_REMEDY "correct the test or the classes",
                query.class, query.token);
 }
 
@@ -304,10 +304,10 @@ size_t km_policy_report_shadowed(const struct km_policy *policy, km_finding_fn *
     return search_classes(policy, report, context).n_findings;
 }
 
-static void ignore_finding(void *context, const char *message)
+static void ignore_finding(void *context, const struct km_error *finding)
 {
     (void)context;
-    (void)message;
+    (void)finding;
 }
 
 size_t km_policy_report_overlaps(const struct km_policy *policy, km_finding_fn *report,
@@ -348,7 +348,9 @@ size_t km_policy_report_overlaps(const struct km_policy *policy, km_finding_fn *
     if (!search.is_incomplete && !search_classes(policy, ignore_finding, NULL).is_incomplete)
         return search.n_findings;
 
-    report(context, "1:1: warning: the policy is too large to find all entries without effect; "
-                    "replace long lists with patterns");
+    report(context,
+           &(struct km_error){
+               .cause = "1:1: warning: the policy is too large to find all entries without effect",
+               .remedy = "replace long lists with patterns"});
     return search.n_findings + 1;
 }

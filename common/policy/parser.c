@@ -50,9 +50,10 @@ bool km_parser_fail(struct km_parser *parser, const struct km_node *node, const 
 bool km_parser_fail_from(struct km_parser *parser, const struct km_node *node,
                          const struct km_error *cause)
 {
-    struct km_error error = *cause;
+    struct km_error error = {0};
 
-    km_fail_at(&error, node->position, "%.64s: %s", node->name, error.reason);
+    km_fail_at(&error, node->position, "%.64s: %s" KM_REMEDY "%s", node->name, cause->cause,
+               cause->remedy);
     parser->err = km_fail_from(parser->error, KM_ERR_CONF, &error);
     return false;
 }
@@ -60,12 +61,13 @@ bool km_parser_fail_from(struct km_parser *parser, const struct km_node *node,
 bool km_parser_expected(struct km_parser *parser, const struct km_node *node, const char *expected)
 {
     if (node->kind == KM_NODE_LIST)
-        return km_parser_fail(parser, node, "found a list; expected %s", expected);
+        return km_parser_fail(parser, node, "found a list" KM_REMEDY "expected %s", expected);
     if (node->kind == KM_NODE_MAPPING)
-        return km_parser_fail(parser, node, "found a mapping; expected %s", expected);
+        return km_parser_fail(parser, node, "found a mapping" KM_REMEDY "expected %s", expected);
     if (node->text[0] == '\0')
-        return km_parser_fail(parser, node, "found no value; expected %s", expected);
-    return km_parser_fail(parser, node, "found \"%.80s\"; expected %s", node->text, expected);
+        return km_parser_fail(parser, node, "found no value" KM_REMEDY "expected %s", expected);
+    return km_parser_fail(parser, node, "found \"%.80s\"" KM_REMEDY "expected %s", node->text,
+                          expected);
 }
 
 void *km_parser_alloc(struct km_parser *parser, size_t n, size_t size)
@@ -81,10 +83,11 @@ bool km_parser_count_patterns(struct km_parser *parser, const struct km_node *no
 {
     parser->n_patterns += n;
     if (parser->n_patterns > KM_PATTERNS_MAX)
-        return km_parser_fail(parser, node,
-                              "the policy has more than %d names once its groups are expanded; "
-                              "replace long lists with patterns",
-                              KM_PATTERNS_MAX);
+        return km_parser_fail(
+            parser, node,
+            "the policy has more than %d names once its groups are expanded" KM_REMEDY
+            "replace long lists with patterns",
+            KM_PATTERNS_MAX);
     return true;
 }
 
@@ -121,8 +124,8 @@ static bool check_key(struct km_parser *parser, const struct km_node *key,
 
     for (const struct km_field *field = fields; field->key; field++)
         append_word(keys, field->key);
-    return km_parser_fail(parser, key, "unknown key \"%.64s\"; expected one of %s", key->text,
-                          keys);
+    return km_parser_fail(parser, key, "unknown key \"%.64s\"" KM_REMEDY "expected one of %s",
+                          key->text, keys);
 }
 
 static bool read_field(struct km_parser *parser, const struct km_node *node,
@@ -152,7 +155,8 @@ bool km_read_fields(struct km_parser *parser, const struct km_node *node,
         const struct km_node *value = km_node_get(node, field->key);
 
         if (!value && field->is_required)
-            return km_parser_fail(parser, node, "the key \"%s\" is missing; add it", field->key);
+            return km_parser_fail(parser, node, "the key \"%s\" is missing" KM_REMEDY "add it",
+                                  field->key);
         if (value && !read_field(parser, value, field, ret))
             return false;
     }
@@ -186,7 +190,8 @@ void *km_read_entries(struct km_parser *parser, const struct km_node *node, enum
 static bool check_not_empty(struct km_parser *parser, const struct km_node *list)
 {
     return list->n_children > 0 ||
-           km_parser_fail(parser, list, "the list is empty; add a value, or remove the entry");
+           km_parser_fail(parser, list,
+                          "the list is empty" KM_REMEDY "add a value, or remove the entry");
 }
 
 bool km_read_each(struct km_parser *parser, const struct km_node *node, km_read_fn *read, void *ret)
@@ -271,12 +276,13 @@ bool km_read_id(struct km_parser *parser, const struct km_node *node, void *ret)
         return false;
     if (strcmp(node->text, KM_RULE_DEFAULT) == 0 || strcmp(node->text, KM_RULE_ROLE) == 0 ||
         strcmp(node->text, KM_RULE_DESTRUCTION) == 0)
-        return km_parser_fail(parser, node, "\"%s\" is a built-in rule; choose another id",
-                              node->text);
+        return km_parser_fail(
+            parser, node, "\"%s\" is a built-in rule" KM_REMEDY "choose another id", node->text);
 
     for (const struct km_seen_id *seen = parser->ids; seen; seen = seen->next)
         if (strcmp(seen->node->text, node->text) == 0)
-            return km_parser_fail(parser, node, "\"%s\" is also used in line %u; choose another id",
+            return km_parser_fail(parser, node,
+                                  "\"%s\" is also used in line %u" KM_REMEDY "choose another id",
                                   node->text, seen->node->position.line);
 
     struct km_seen_id *seen = km_arena_alloc(&parser->scratch, sizeof(*seen));

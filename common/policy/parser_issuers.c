@@ -132,14 +132,16 @@ static bool read_numbers(struct km_parser *parser, const struct km_node *node,
 
     int bits = count_bits(jwk);
     if (bits <= 0)
-        return km_parser_fail(parser, node, "key %.64s is damaged; copy it from the issuer again",
+        return km_parser_fail(parser, node,
+                              "key %.64s is damaged" KM_REMEDY "copy it from the issuer again",
                               key->id);
     if (is_rsa && (bits < RSA_BITS_MIN || bits > RSA_BITS_MAX ||
                    strcmp(member(node, "e"), RSA_EXPONENT) != 0))
-        return km_parser_fail(parser, node,
-                              "RSA key %.64s must have %d to %d bits and the exponent 65537; "
-                              "give the issuer another key",
-                              key->id, RSA_BITS_MIN, RSA_BITS_MAX);
+        return km_parser_fail(
+            parser, node,
+            "RSA key %.64s must have %d to %d bits and the exponent 65537" KM_REMEDY
+            "give the issuer another key",
+            key->id, RSA_BITS_MIN, RSA_BITS_MAX);
     return true;
 }
 
@@ -157,14 +159,14 @@ static bool read_key(struct km_parser *parser, const struct km_node *node, void 
         if (km_node_get(node, secret_members[i]))
             return km_parser_fail(parser, node,
                                   "key %.64s is private or symmetric, so whoever reads the policy "
-                                  "could sign with it; list only public keys",
+                                  "could sign with it" KM_REMEDY "list only public keys",
                                   key->id);
 
     const struct algorithm *algorithm = find_algorithm(node);
     if (!algorithm || strcmp(member(node, "use"), "enc") == 0)
         return km_parser_fail(parser, node,
                               "key %.64s is not a signing key for RS256, RS384, RS512, ES256, "
-                              "ES384 or ES512; remove it",
+                              "ES384 or ES512" KM_REMEDY "remove it",
                               key->id);
 
     key->algorithm = algorithm->name;
@@ -216,9 +218,10 @@ static bool read_keys_ca(struct km_parser *parser, const struct km_node *node, v
     if (len > CA_TEXT_MAX ||
         EVP_DecodeBlock((uint8_t *)pem, (const uint8_t *)node->text, (int)len) < 0 ||
         !strstr(pem, "-----BEGIN CERTIFICATE-----") || strstr(pem, "PRIVATE KEY"))
-        return km_parser_fail(parser, node,
-                              "expected only certificates, as PEM in at most 16 KiB of base64; "
-                              "use the output of `base64 -w0 ca.crt`");
+        return km_parser_fail(
+            parser, node,
+            "expected only certificates, as PEM in at most 16 KiB of base64" KM_REMEDY
+            "use the output of `base64 -w0 ca.crt`");
 
     *(const char **)ret = pem;
     return true;
@@ -233,12 +236,12 @@ static bool finish_source(struct km_parser *parser, const struct km_node *node,
 
     if (!source->url && !has_keys)
         return km_parser_fail(parser, node,
-                              "the key \"keys_url\" is missing; add it, or for a closed network "
-                              "\"keys\"");
+                              "the key \"keys_url\" is missing" KM_REMEDY
+                              "add it, or for a closed network \"keys\"");
     if (has_keys && (source->url || source->ca || km_node_get(node, "keys_refresh")))
         return km_parser_fail(parser, node,
-                              "its keys are either listed or fetched; remove \"keys\", or the "
-                              "settings that begin with \"keys_\"");
+                              "its keys are either listed or fetched" KM_REMEDY
+                              "remove \"keys\", or the settings that begin with \"keys_\"");
 
     json_auto_t *terms = source->url ? json_pack("[ss]", source->url, member(node, "keys_ca"))
                                      : json_pack("[s]", issuer->name);
@@ -259,7 +262,8 @@ static bool read_members(struct km_parser *parser, const struct km_node *node,
     if (!claim->members)
         return false;
 
-    return claim->n_members > 0 || km_parser_fail(parser, node, "it is empty; add a claim");
+    return claim->n_members > 0 ||
+           km_parser_fail(parser, node, "it is empty" KM_REMEDY "add a claim");
 }
 
 static bool read_claim(struct km_parser *parser, const struct km_node *node, void *ret)

@@ -126,8 +126,9 @@ static bool read_algorithm(struct km_parser *parser, const struct km_node *node,
     /* Algorithms need no feature level: on a server that lacks one, its name matches nothing. */
     if (!parser->is_stored && !km_algorithm_pattern_is_valid(*pattern))
         return km_parser_fail(parser, node,
-                              "unknown algorithm; use default, or a name such as ec-p256, "
-                              "rsa-3072 or aes-256 (see docs/reference/policy.md)");
+                              "unknown algorithm" KM_REMEDY
+                              "use default, or a name such as ec-p256, rsa-3072 or aes-256 (see "
+                              "docs/reference/policy.md)");
 
     return true;
 }
@@ -286,10 +287,11 @@ static bool read_rule(struct km_parser *parser, const struct km_node *node, void
                               rule->id);
     if (rule->selector.who.n == 0)
         return km_parser_fail(
-            parser, node, "%s has no who; add a group, ROLE/NAME, or \"who: anyone\"", rule->id);
+            parser, node, "%s has no who" KM_REMEDY "add a group, ROLE/NAME, or \"who: anyone\"",
+            rule->id);
     if (rule->selector.until_ms != 0 && !rule->reason)
-        return km_parser_fail(parser, node, "%s has an end date but no reason; add a reason",
-                              rule->id);
+        return km_parser_fail(
+            parser, node, "%s has an end date but no reason" KM_REMEDY "add a reason", rule->id);
     return true;
 }
 
@@ -402,7 +404,8 @@ static struct km_pinned_key *read_pinned_keys(struct km_parser *parser, const st
 
         for (size_t j = 0; j < i; j++) {
             if (memcmp(keys[i].key, keys[j].key, KM_TLS_KEY_LEN) == 0) {
-                km_parser_fail(parser, entry, "%s has the same key; give each a separate key",
+                km_parser_fail(parser, entry,
+                               "%s has the same key" KM_REMEDY "give each a separate key",
                                keys[j].who);
                 return NULL;
             }
@@ -444,7 +447,8 @@ static bool read_custodians(struct km_parser *parser, const struct km_node *node
         return false;
     if (custodians->quorum > custodians->n)
         return km_parser_fail(parser, km_node_get(node, "quorum"),
-                              "the quorum exceeds the number of keys, %zu; add keys, or lower it",
+                              "the quorum exceeds the number of keys, %zu" KM_REMEDY
+                              "add keys, or lower it",
                               custodians->n);
     return true;
 }
@@ -471,15 +475,15 @@ static bool read_approval(struct km_parser *parser, const struct km_node *node, 
     uint64_t refused = approval->selector.actions & KM_ACTIONS_WITHOUT_APPROVAL;
     if (refused && approval->selector.actions != KM_ACTIONS_ALL)
         return km_parser_fail(parser, km_node_get(node, "action"),
-                              "%s can never need approval; list only other actions, or restrict it "
-                              "with a rule",
+                              "%s can never need approval" KM_REMEDY
+                              "list only other actions, or restrict it with a rule",
                               km_action_name(__builtin_ctzll(refused)));
 
     unsigned n_approvers = km_policy_count_approvers(policy, approval, NULL /* is_revoked */, NULL);
     if (n_approvers < approval->need)
         return km_parser_fail(parser, km_node_get(node, "need"),
                               "%s needs %u approvals, but only %u of those in \"by\" have a key in "
-                              "approvers; add their keys, or need fewer",
+                              "approvers" KM_REMEDY "add their keys, or need fewer",
                               approval->id, approval->need, n_approvers);
     return true;
 }
@@ -515,9 +519,11 @@ static bool check_alert_key(struct km_parser *parser, const struct km_node *node
     const char *kind = km_node_get(node, "when")->text;
 
     if (is_used && !value)
-        return km_parser_fail(parser, node, "\"when: %s\" needs the key \"%s\"; add it", kind, key);
+        return km_parser_fail(parser, node, "\"when: %s\" needs the key \"%s\"" KM_REMEDY "add it",
+                              kind, key);
     if (!is_used && value)
-        return km_parser_fail(parser, value, "has no effect with \"when: %s\"; remove it", kind);
+        return km_parser_fail(parser, value,
+                              "has no effect with \"when: %s\"" KM_REMEDY "remove it", kind);
     return true;
 }
 
@@ -676,8 +682,8 @@ static enum km_err parse(const char *text, size_t len, bool is_stored, struct km
 
     if (len > KM_POLICY_TEXT_MAX)
         return km_fail_at(error, (struct km_position){1, 1},
-                          "the policy is larger than %u KiB; combine rules with groups and "
-                          "patterns",
+                          "the policy is larger than %u KiB" KM_REMEDY
+                          "combine rules with groups and patterns",
                           KM_POLICY_TEXT_MAX / 1024);
 
     km_arena_init(&parser.scratch);
@@ -716,7 +722,7 @@ enum km_err km_policy_check_level(const struct km_policy *policy, uint32_t level
         return KM_OK;
 
     return km_fail_at(error, policy->private->level_position,
-                      "this word needs feature level %u, but the cluster has level %u; remove it, "
-                      "or run `keymoot cluster upgrade`",
+                      "this word needs feature level %u, but the cluster has level %u" KM_REMEDY
+                      "remove it, or run `keymoot cluster upgrade`",
                       policy->private->level, level);
 }

@@ -45,10 +45,11 @@ static bool count_who_item(struct km_parser *parser, const struct km_node *node,
     const struct km_patterns *group = find_group(parser, node->text);
 
     if (!group && node->text[0] != '\0' && !strpbrk(node->text, "/*"))
-        return km_parser_fail(parser, node,
-                              "unknown group \"%.64s\"; define it in groups (before any group that "
-                              "uses it), or write ROLE/NAME",
-                              node->text);
+        return km_parser_fail(
+            parser, node,
+            "unknown group \"%.64s\"" KM_REMEDY
+            "define it in groups (before any group that uses it), or write ROLE/NAME",
+            node->text);
     if (!group && !is_identity_pattern(node->text))
         return km_parser_expected(
             parser, node,
@@ -102,7 +103,8 @@ bool km_read_groups(struct km_parser *parser, const struct km_node *node, void *
         struct km_group *group = &parser->groups[parser->n_groups];
 
         if (strcmp(value->key->text, ANYONE) == 0)
-            return km_parser_fail(parser, value->key, ANYONE " is built in; choose another name");
+            return km_parser_fail(parser, value->key,
+                                  ANYONE " is built in" KM_REMEDY "choose another name");
         if (!km_read_name(parser, value->key, &group->name) ||
             !km_read_who(parser, value, &group->members))
             return false;
@@ -193,7 +195,8 @@ bool km_read_class(struct km_parser *parser, const struct km_node *node, void *r
     for (size_t i = 0; i < policy->n_classes; i++)
         if (km_patterns_match(&pattern, policy->classes[i].name))
             return true;
-    return km_parser_fail(parser, node, "unknown class \"%s\"; define it in classes", node->text);
+    return km_parser_fail(parser, node, "unknown class \"%s\"" KM_REMEDY "define it in classes",
+                          node->text);
 }
 
 bool km_read_classes(struct km_parser *parser, const struct km_node *node, void *ret)
@@ -220,10 +223,11 @@ static bool add_network(struct km_parser *parser, const struct km_node *node, vo
         return km_parser_expected(parser, node,
                                   "an address, or a network such as 192.0.2.0/24 or 2001:db8::/32");
     if (has_host_bits(network))
-        return km_parser_fail(parser, node,
-                              "%s has host bits set; write the network's first address, or leave "
-                              "out the prefix length for a single host",
-                              node->text);
+        return km_parser_fail(
+            parser, node,
+            "%s has host bits set" KM_REMEDY
+            "write the network's first address, or leave out the prefix length for a single host",
+            node->text);
     return km_parser_count_patterns(parser, node, 1);
 }
 

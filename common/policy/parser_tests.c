@@ -86,8 +86,8 @@ bool km_read_tests(struct km_parser *parser, const struct km_node *node, void *r
 
     if (node->n_children > n_max)
         return km_parser_fail(parser, node,
-                              "a policy of this size can have at most %zu tests; remove tests, "
-                              "or replace long lists with patterns",
+                              "a policy of this size can have at most %zu tests" KM_REMEDY
+                              "remove tests, or replace long lists with patterns",
                               n_max);
 
     private->tests = km_read_entries(parser, node, KM_NODE_LIST, read_test, sizeof(*private->tests),

@@ -241,7 +241,7 @@ enum km_err km_near_match_fail(const struct km_near_match *match, const char *no
                                struct km_error *error)
 {
     return km_fail_at(error, match->position,
-                      "\"%s\" nearly matches the %s \"%s\", but does not apply to it; use the "
-                      "spelling of the %s, or list both",
+                      "\"%s\" nearly matches the %s \"%s\", but does not apply to it" KM_REMEDY
+                      "use the spelling of the %s, or list both",
                       match->pattern, noun, match->label, noun);
 }

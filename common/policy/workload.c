@@ -167,8 +167,8 @@ static json_t *read_signed_claims(const struct km_policy *policy, const char *jw
 
     if (!json_is_object(header) || !json_is_object(claims)) {
         km_error_set(error,
-                     "the JWT is malformed; expected HEADER.CLAIMS.SIGNATURE in base64url, of at "
-                     "most %d bytes",
+                     "the JWT is malformed" KM_REMEDY
+                     "expected HEADER.CLAIMS.SIGNATURE in base64url, of at most %d bytes",
                      KM_JWT_MAX);
         return NULL;
     }
@@ -182,8 +182,8 @@ static json_t *read_signed_claims(const struct km_policy *policy, const char *jw
         return json_incref(claims);
 
     /* All causes have one reason, which tells a stranger nothing about the policy. */
-    km_error_set(error, "the JWT is not signed by an issuer in the policy; ask an officer to check "
-                        "the issuer's url and its keys");
+    km_error_set(error, "the JWT is not signed by an issuer in the policy" KM_REMEDY
+                        "ask an officer to check the issuer's url and its keys");
     return NULL;
 }
 
@@ -312,10 +312,11 @@ enum km_err km_workload_verify(const struct km_policy *policy, const char *jwt, 
 
     ret->rule = first_match(issuer, claims);
     if (!ret->rule)
-        return km_fail(error, KM_ERR_DENIED,
-                       "the JWT of '%s' matches none of its issuer's workloads in the policy; ask "
-                       "an officer to compare the claims",
-                       ret->origin.description);
+        return km_fail(
+            error, KM_ERR_DENIED,
+            "the JWT of '%s' matches none of its issuer's workloads in the policy" KM_REMEDY
+            "ask an officer to compare the claims",
+            ret->origin.description);
 
     memcpy(ret->origin.binding, ret->rule->digest, KM_WORKLOAD_DIGEST_LEN);
     memcpy(ret->origin.binding + KM_WORKLOAD_DIGEST_LEN, signer.key->digest,

@@ -33,10 +33,10 @@ enum km_err km_fail_at(struct km_error *error, struct km_position position, cons
     km_error_vset(error, format, args);
     va_end(args);
 
-    km_error_set(error, "%u:%u: %s", position.line, position.column, error->reason);
+    km_error_amend(error, "%u:%u: %s", position.line, position.column, error->cause);
 
     /* Sanitize the reason, because truncation can split a character. */
-    km_sanitize_text(error->reason);
+    km_error_sanitize(error);
     return KM_ERR_CONF;
 }
 
@@ -124,7 +124,8 @@ static enum km_err next_event(struct reader *reader)
                  yaml->context_mark.line + 1);
 
     return km_fail_at(reader->error, position_of_mark(yaml->problem_mark),
-                      "invalid YAML: %s%s; check indentation and brackets, and " QUOTING_REMEDY,
+                      "invalid YAML: %s%s" KM_REMEDY
+                      "check indentation and brackets, and " QUOTING_REMEDY,
                       yaml->problem, context);
 }
 
@@ -165,9 +166,10 @@ static enum km_err read_scalar(struct reader *reader, struct km_node *node)
 
     memcpy(text, value, len);
     if (strlen(text) != len || !km_is_printable(text))
-        return km_fail_at(reader->error, node->position,
-                          "the value contains a line break or an escaped control character; "
-                          "remove it");
+        return km_fail_at(
+            reader->error, node->position,
+            "the value contains a line break or an escaped control character" KM_REMEDY
+            "remove it");
 
     node->text = text;
     return KM_OK;
@@ -181,13 +183,14 @@ static enum km_err read_pair(struct reader *reader, const struct km_node *mappin
 
     KM_TRY(read_node(reader, mapping->name, depth, &key));
     if (key->text[0] == '\0')
-        return km_fail_at(reader->error, key->position, "expected a key; write KEY: VALUE");
+        return km_fail_at(reader->error, key->position,
+                          "expected a key" KM_REMEDY "write KEY: VALUE");
 
     const struct km_node *earlier = km_node_get(mapping, key->text);
     if (earlier)
         return km_fail_at(reader->error, key->position,
-                          "duplicate key \"%.64s\"; merge it with the one in line %u", key->text,
-                          earlier->key->position.line);
+                          "duplicate key \"%.64s\"" KM_REMEDY "merge it with the one in line %u",
+                          key->text, earlier->key->position.line);
 
     KM_TRY(next_event(reader));
     KM_TRY(read_node(reader, key->text, depth, ret));
@@ -201,7 +204,8 @@ static enum km_err read_children(struct reader *reader, struct km_node *node, un
 
     if (depth > KM_YAML_DEPTH_MAX)
         return km_fail_at(reader->error, node->position,
-                          "nested more than %d levels deep; check indentation and brackets",
+                          "nested more than %d levels deep" KM_REMEDY
+                          "check indentation and brackets",
                           KM_YAML_DEPTH_MAX);
 
     for (struct km_node **link = &node->children;; link = &(*link)->next) {
@@ -212,7 +216,7 @@ static enum km_err read_children(struct reader *reader, struct km_node *node, un
             return KM_OK;
         if (node->n_children == n_max)
             return km_fail_at(reader->error, position_of_mark(reader->event.start_mark),
-                              "%.64s: more than %zu entries; combine them with patterns",
+                              "%.64s: more than %zu entries" KM_REMEDY "combine them with patterns",
                               node->name, n_max);
 
         if (node->kind == KM_NODE_LIST)
@@ -238,8 +242,9 @@ static enum km_err read_node(struct reader *reader, const char *name, unsigned d
     *ret = node;
 
     if (has_anchor_or_tag(&reader->event))
-        return km_fail_at(reader->error, node->position,
-                          "YAML anchors, aliases and tags are not allowed; " QUOTING_REMEDY);
+        return km_fail_at(
+            reader->error, node->position,
+            "YAML anchors, aliases and tags are not allowed" KM_REMEDY QUOTING_REMEDY);
     if (reader->event.type == YAML_SCALAR_EVENT)
         return read_scalar(reader, node);
 
@@ -253,7 +258,8 @@ static enum km_err read_stream(struct reader *reader, struct km_node **ret)
     KM_TRY(next_event(reader));
     if (reader->event.type != YAML_DOCUMENT_START_EVENT)
         return km_fail_at(reader->error, (struct km_position){1, 1},
-                          "the policy is empty; start from the output of keymoot policy show");
+                          "the policy is empty" KM_REMEDY
+                          "start from the output of keymoot policy show");
 
     KM_TRY(next_event(reader));
     KM_TRY(read_node(reader, "policy", 0, ret));
@@ -262,7 +268,8 @@ static enum km_err read_stream(struct reader *reader, struct km_node **ret)
 
     if (reader->event.type != YAML_STREAM_END_EVENT)
         return km_fail_at(reader->error, position_of_mark(reader->event.start_mark),
-                          "a second YAML document is not allowed; merge it with the first");
+                          "a second YAML document is not allowed" KM_REMEDY
+                          "merge it with the first");
     return KM_OK;
 }
 

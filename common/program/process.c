@@ -120,7 +120,7 @@ pid_t km_program_spawn(const char *const *arguments, struct km_streams streams,
 
     km_error_set(error, "cannot execute %s: %s", program, strerror(failure));
     if ((is_daemon || is_admin) && error)
-        km_error_set(error, "%s; " KM_NO_SERVER_REMEDY, error->reason);
+        km_error_advise(error, KM_NO_SERVER_REMEDY);
     return -1;
 }
 

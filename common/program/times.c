@@ -146,7 +146,7 @@ enum km_err km_time_parse(const char *text, uint64_t now_ms, uint64_t *ret_ms,
         return KM_OK;
 
     return km_fail(error, KM_ERR_ARG,
-                   "this is not a time; give a date such as 2027-01-15, a time such as "
-                   "2027-01-15T18:00:00Z or 2027-01-15T19:00+01:00, an age such as 30min or 7d, "
-                   "now, today or yesterday");
+                   "this is not a time" KM_REMEDY
+                   "give a date such as 2027-01-15, a time such as 2027-01-15T18:00:00Z or "
+                   "2027-01-15T19:00+01:00, an age such as 30min or 7d, now, today or yesterday");
 }

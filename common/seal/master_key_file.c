@@ -70,8 +70,8 @@ static enum km_err files_open(char *const sources[KM_KEY_FILES], struct files *r
         if (strncmp(sources[i], "file:", strlen("file:")) != 0 ||
             !km_source_path(sources[i], i == KM_KEY_FILE_CURRENT ? ret->current : ret->next))
             return km_fail(error, KM_ERR_CONF,
-                           "keymoot does not write to %s; first change to a file: source "
-                           "(docs/reference/master-key.md)",
+                           "keymoot does not write to %s" KM_REMEDY
+                           "first change to a file: source (docs/reference/master-key.md)",
                            sources[i]);
 
     const char *directory = dirname(strcpy(text, ret->current));
@@ -115,8 +115,9 @@ static enum km_err check_tls_key(const char *path, const struct km_secret *conte
     /* Certificates are read without the hardware, and the encrypted file must stay readable. */
     if (memmem(content->data, content->len, certificate, strlen(certificate)) ||
         content->len > TLS_KEY_MAX)
-        return km_fail(error, KM_ERR_CONF,
-                       "%s contains more than a private key; move the key to its own file", path);
+        return km_fail(
+            error, KM_ERR_CONF,
+            "%s contains more than a private key" KM_REMEDY "move the key to its own file", path);
 
     return km_tls_key_decode(path, content, NULL, error);
 }
@@ -183,9 +184,9 @@ static enum km_err protect_others(const struct files *files, bool *was_plain,
         /* The remedy after the cause is for the current key, and does not bring a copy back. */
         if (err == KM_ERR_BUSY)
             km_log(KM_LOG_WARN,
-                   "skipping a copy: %.*s; if that device is lost, move the copy away, and "
+                   "skipping a copy: %s; if that device is lost, move the copy away, and "
                    "otherwise repeat this command before you erase the device",
-                   km_error_cause_len(error), error->reason);
+                   error->cause);
         else if (err)
             return err;
     }
@@ -244,8 +245,8 @@ enum km_err km_master_key_test_hardware(const char *source, struct km_error *err
 
     enum km_err err = km_storage_key_decrypt(&storage, &value, error);
     if (err)
-        km_error_set(error, "%s is %s: %s", path, km_protection_text(storage.protection),
-                     error->reason);
+        km_error_amend(error, "%s is %s: %s", path, km_protection_text(storage.protection),
+                       error->cause);
     return err;
 }
 
@@ -338,20 +339,21 @@ static enum km_err check_next_is_writable(char *const sources[KM_KEY_FILES],
      * know. The intruder could then make an envelope, and rotate to its key. */
     if (km_file_exists(files->next) && !next_has_copy(sources, check))
         return km_fail(error, KM_ERR_EXISTS,
-                       "%s seems to be installed by hand; move it away, unless you have put it "
-                       "there and want to rotate to it without --generate",
+                       "%s seems to be installed by hand" KM_REMEDY
+                       "move it away, unless you have put it there and want to rotate to it "
+                       "without --generate",
                        files->next);
     if (files->copies.gl_pathc >= COPIES_MAX)
-        return km_fail(
-            error, KM_ERR_FULL,
-            "there are %d earlier keys beside %s; move them and any %s to another directory",
-            COPIES_MAX, files->current, files->next);
+        return km_fail(error, KM_ERR_FULL,
+                       "there are %d earlier keys beside %s" KM_REMEDY
+                       "move them and any %s to another directory",
+                       COPIES_MAX, files->current, files->next);
 
     if (faccessat(files->lock_fd, ".", W_OK, 0) != 0)
-        return km_fail(
-            error, KM_ERR_IO,
-            "the server cannot write beside %s: %s; allow that, or install a key by hand",
-            files->current, strerror(errno));
+        return km_fail(error, KM_ERR_IO,
+                       "the server cannot write beside %s: %s" KM_REMEDY
+                       "allow that, or install a key by hand",
+                       files->current, strerror(errno));
 
     return KM_OK;
 }
@@ -366,9 +368,10 @@ static enum km_err accept_key(char *const sources[KM_KEY_FILES], const struct fi
 
     KM_TRY(check_next_is_writable(sources, files, error));
     if (km_key_envelope_open(current, offered_pair, envelope, &key) != KM_OK)
-        return km_fail(error, KM_ERR_CRYPTO,
-                       "cannot decrypt the new master key after a restart or another rotation; "
-                       "repeat `rotate --generate`");
+        return km_fail(
+            error, KM_ERR_CRYPTO,
+            "cannot decrypt the new master key after a restart or another rotation" KM_REMEDY
+            "repeat `rotate --generate`");
 
     /* Each offer opens one envelope, so a reported key stays until the next offer withdraws it. */
     EVP_PKEY_free(offered_pair);

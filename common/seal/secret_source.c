@@ -67,7 +67,7 @@ static enum km_err read_raw(const char *path, mode_t forbidden, struct km_secret
         return km_fail(error, KM_ERR_CONF, "%s: not a regular file", path);
     if ((st.st_mode & forbidden) != 0)
         return km_fail(error, KM_ERR_CONF,
-                       "cannot read %s: mode %04o is too open; run chmod 600 %s", path,
+                       "cannot read %s: mode %04o is too open" KM_REMEDY "run chmod 600 %s", path,
                        (unsigned)st.st_mode & 0777, KM_SHELL_WORD(path));
 
     ssize_t len = km_file_read_all(fd, content.data, content.len);
@@ -121,8 +121,8 @@ static enum km_err decode_hex(const char *path, const struct km_secret *text, st
     ProtobufCBinaryData digits = km_text_line(km_bytes(text->data, text->len));
     if (digits.len != 2 * KEY_LEN || !km_hex_decode((const char *)digits.data, key.data, KEY_LEN))
         return km_fail(error, KM_ERR_CONF,
-                       "%s: not a master key; expected %d hexadecimal digits in UTF-8", path,
-                       2 * KEY_LEN);
+                       "%s: not a master key" KM_REMEDY "expected %d hexadecimal digits in UTF-8",
+                       path, 2 * KEY_LEN);
 
     *ret = km_secret_take(&key);
     return KM_OK;
@@ -311,7 +311,8 @@ enum km_err km_tls_key_file_read(const char *path, struct km_secret *ret, struct
     if (!err)
         err = km_storage_unseal(path, ret, error);
     if (!err && km_tls_key_decode(path, ret, NULL, NULL) != KM_OK)
-        err = km_fail(error, KM_ERR_TLS, "%s holds no TLS key; correct key in server.conf", path);
+        err = km_fail(error, KM_ERR_TLS,
+                      "%s holds no TLS key" KM_REMEDY "correct key in server.conf", path);
     if (err)
         km_secret_free(ret);
     return err;

@@ -109,13 +109,14 @@ enum km_err km_protection_choose(const char *name, const char *config, bool has_
         return km_fail(error, KM_ERR_ARG, "invalid --protection '%s': expected hsm, tpm or none",
                        name);
     if (named == KM_PROTECTION_HSM && !has_hsm)
-        return km_fail(
-            error, KM_ERR_ARG,
-            "--protection hsm: this server has no HSM; configure one (docs/reference/hsm.md)");
+        return km_fail(error, KM_ERR_ARG,
+                       "--protection hsm: this server has no HSM" KM_REMEDY
+                       "configure one (docs/reference/hsm.md)");
     if (named == KM_PROTECTION_TPM && !has_tpm(config))
         return km_fail(error, KM_ERR_ARG,
                        "--protection tpm needs /dev/tpmrm0 and a server that runs as "
-                       "keymootd.service; enable the TPM in the firmware, or choose another");
+                       "keymootd.service" KM_REMEDY
+                       "enable the TPM in the firmware, or choose another");
 
     *ret = named;
     return KM_OK;
@@ -183,7 +184,7 @@ static int spawn(const char *program, char **arguments, const int standard_fds[S
 static enum km_err explain_exit(const char *name, int status, int messages_fd,
                                 struct km_error *error)
 {
-    char text[KM_ERROR_REASON_MAX] = "";
+    char text[KM_ERROR_CAUSE_MAX] = "";
     off_t start = lseek(messages_fd, 0, SEEK_END) - (off_t)sizeof(text);
     ssize_t len = pread(messages_fd, text, sizeof(text), start > 0 ? start : 0);
 
@@ -193,8 +194,10 @@ static enum km_err explain_exit(const char *name, int status, int messages_fd,
     text[len - 1] = '\0';
 
     const char *newline = strrchr(text, '\n');
-    return km_fail(error, WEXITSTATUS(status) == EX_NOPERM ? KM_ERR_DENIED : KM_ERR_IO, "%s",
-                   newline ? newline + 1 : text);
+
+    /* keymoot-admin ends with its error, in the form of a format. */
+    km_error_set_constant(error, newline ? newline + 1 : text);
+    return WEXITSTATUS(status) == EX_NOPERM ? KM_ERR_DENIED : KM_ERR_IO;
 }
 
 static void close_fd(int *fd)
@@ -233,10 +236,6 @@ static enum km_err run_filter(const char *program, char **arguments, const uint8
     if (!err)
         km_secret_shrink(output, (size_t)len);
 
-    /* If keymoot-admin fails, its output is the cause_len of its message. */
-    if (err && error && program == admin_path && len == sizeof(error->cause_len))
-        memcpy(&error->cause_len, output->data, sizeof(error->cause_len));
-
     close_fd(&messages);
     return err;
 }
@@ -255,13 +254,14 @@ static enum km_err ask_hardware(enum km_protection protection, char *verb, const
     if (protection == KM_PROTECTION_HSM)
         return run_filter(admin_path, hsm, input, len, ret, error);
     if (geteuid() != 0)
-        return km_fail(error, KM_ERR_IO,
-                       "only root can use the TPM; run commands as root, and start the server with "
-                       "`systemctl restart keymootd`");
+        return km_fail(
+            error, KM_ERR_IO,
+            "only root can use the TPM" KM_REMEDY
+            "run commands as root, and start the server with `systemctl restart keymootd`");
 
     enum km_err err = run_filter(tpm[0], tpm, input, len, ret, error);
     if (err && error && strcmp(verb, "decrypt") == 0)
-        km_error_set(error, "%s; " KM_LOST_TPM_ADVICE, error->reason);
+        km_error_advise(error, KM_LOST_TPM_ADVICE);
     return err;
 }
 
@@ -374,8 +374,8 @@ enum km_err km_storage_key_new(enum km_protection protection, struct km_storage_
 
     enum km_err err = protection == KM_PROTECTION_NONE ? KM_OK : generate_and_test(ret, error);
     if (err)
-        km_error_set(error, "the master key cannot be %s: %s", protections[protection].text,
-                     error->reason);
+        km_error_amend(error, "the master key cannot be %s: %s", protections[protection].text,
+                       error->cause);
     return err;
 }
 
@@ -467,7 +467,7 @@ enum km_err km_storage_unseal(const char *path, struct km_secret *content, struc
     if (key.protection == KM_PROTECTION_NONE)
         return KM_OK;
     if (key.len > 0 && km_storage_key_get(&key, &value, &cause) != KM_OK) {
-        km_error_set(&cause, "%s is %s: %s", path, protections[key.protection].text, cause.reason);
+        km_error_amend(&cause, "%s is %s: %s", path, protections[key.protection].text, cause.cause);
         return km_fail_from(error, KM_ERR_BUSY, &cause);
     }
 
@@ -480,10 +480,11 @@ enum km_err km_storage_unseal(const char *path, struct km_secret *content, struc
         err = km_unseal(&crypto, &(struct km_master_key){.secret = *value}, &header, &seal, &plain);
 
     if (err == KM_ERR_CORRUPT)
-        return km_fail(error, KM_ERR_CONF,
-                       "%s is damaged; put a copy of this server's file back, or write it anew "
-                       "(docs/guides/hsm-upkeep.md)",
-                       path);
+        return km_fail(
+            error, KM_ERR_CONF,
+            "%s is damaged" KM_REMEDY
+            "put a copy of this server's file back, or write it anew (docs/guides/hsm-upkeep.md)",
+            path);
     if (err)
         return km_fail(error, KM_ERR_NOMEM, "%s: " KM_NO_LOCKED_MEMORY, path);
 

@@ -60,7 +60,7 @@ enum km_err km_conf_expected(struct km_error *error, const char *what)
         return KM_ERR_CONF;
 
     km_error_set_constant(error, what);
-    return km_fail(error, KM_ERR_CONF, "expected %s", error->reason);
+    return km_fail_amended(error, KM_ERR_CONF, "expected %s", error->cause);
 }
 
 /* Returns a remark on a character of `text` that a message cannot show, or "". */
@@ -82,8 +82,8 @@ static enum km_err locate(struct reader *r, unsigned line, const char *section, 
     snprintf(shown, sizeof(shown), "%.*s%s", FOUND_MAX, found,
              strlen(found) > FOUND_MAX ? "..." : "");
     km_sanitize_text(shown);
-    km_error_set(r->error, "%s:%u: [%s]%s%s: found %s%s, %s", r->path, line, section,
-                 key[0] != '\0' ? " " : "", key, shown, name_invisible(found), r->error->reason);
+    km_error_amend(r->error, "%s:%u: [%s]%s%s: found %s%s, %s", r->path, line, section,
+                   key[0] != '\0' ? " " : "", key, shown, name_invisible(found), r->error->cause);
     return KM_ERR_CONF;
 }
 
@@ -211,8 +211,9 @@ static char *decode_value(char *value)
 static enum km_err add_entry(struct reader *r, const char *name, const char *value, unsigned line)
 {
     if (r->n_entries == ENTRIES_MAX)
-        return km_fail(r->error, KM_ERR_CONF, "%s:%u: more than %d settings; check the path",
-                       r->path, line, ENTRIES_MAX);
+        return km_fail(r->error, KM_ERR_CONF,
+                       "%s:%u: more than %d settings" KM_REMEDY "check the path", r->path, line,
+                       ENTRIES_MAX);
 
     struct entry *grown = realloc(r->entries, (r->n_entries + 1) * sizeof(*grown));
     if (!grown)

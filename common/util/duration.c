@@ -44,7 +44,7 @@ enum km_err km_duration_check_unit(const char *text, unsigned months_max, struct
         return KM_OK;
 
     return km_fail(error, KM_ERR_ARG,
-                   "%s could be read as minutes or months; write %" PRIu64
+                   "%s could be read as minutes or months" KM_REMEDY "write %" PRIu64
                    "min for minutes, or %" PRIu64 "d for months",
                    text, n, n * 365 / 12);
 }

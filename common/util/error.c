@@ -7,14 +7,16 @@
 #include "common/util/error.h"
 
 #include "common/util/array.h"
+#include "common/util/sanitize.h"
 
 #include <errno.h>
 #include <openssl/err.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
-#define REMEDY_SEPARATOR "; "
+#define SEPARATOR "; " /* before a remedy, when texts are joined for a reader */
 
 static const char *const texts[] = {[KM_OK] = "success",
 #define KM_ERR_ROW(name, text) [KM_ERR_##name] = text,
@@ -22,126 +24,206 @@ static const char *const texts[] = {[KM_OK] = "success",
 #undef KM_ERR_ROW
 };
 
-/* Returns the offset of the separator in a text of the program itself, or 0 if it has none. */
-static uint32_t find_separator(const char *constant)
+/* Writes as much of `text` as fits at offset `at` of a buffer, and returns the new length. */
+static size_t put(char *buffer, size_t size, size_t at, const char *text)
 {
-    const char *separator = strstr(constant, REMEDY_SEPARATOR);
+    size_t len = MIN(strlen(text), size - 1 - at);
 
-    return separator ? (uint32_t)(separator - constant) : 0;
+    memmove(buffer + at, text, len);
+    buffer[at + len] = '\0';
+    return at + len;
 }
 
-/* Returns the cause_len of `reason`, which was made from `format` and `args`. It formats the text
- * again without the semicolons of the format and of the previous reason, which may be an argument.
- * The first byte that differs is then the separator, whatever the other arguments contain. */
-__attribute__((format(printf, 3, 0))) static uint32_t
-measure_cause(struct km_error *error, const char *reason, const char *format, va_list args)
+static void add_remedy(struct km_error *error, const char *remedy)
 {
-    char other_format[KM_ERROR_REASON_MAX];
-    char other[KM_ERROR_REASON_MAX];
-    uint32_t at = find_separator(format);
+    size_t len = strlen(error->remedy);
 
-    snprintf(other_format, sizeof(other_format), "%s", format);
-    if (at > 0 && at < strlen(other_format))
-        other_format[at] = ',';
-    if (km_error_remedy(error))
-        error->reason[error->cause_len] = ',';
+    if (len > 0 && remedy[0] != '\0')
+        len = put(error->remedy, sizeof(error->remedy), len, SEPARATOR);
+    put(error->remedy, sizeof(error->remedy), len, remedy);
+}
 
-#pragma GCC diagnostic push
-#pragma GCC diagnostic ignored "-Wformat-nonliteral"
-    vsnprintf(other, sizeof(other), other_format, args);
-#pragma GCC diagnostic pop
+static size_t count_marks(const char *text)
+{
+    size_t n = 0;
 
-    for (uint32_t i = 0; reason[i] != '\0'; i++)
-        if (reason[i] != other[i])
-            return i;
-    return 0;
+    for (const char *at = text; (at = strstr(at, KM_REMEDY)); at++)
+        n++;
+    return n;
+}
+
+char *km_resolve_remedy(char *text, const char *format)
+{
+    char *first = strstr(text, KM_REMEDY);
+    bool is_intended = first && count_marks(text) == count_marks(format);
+
+    for (char *at = first; at; at = strstr(at, KM_REMEDY))
+        *at = SEPARATOR[0];
+    return is_intended ? first + strlen(KM_REMEDY) : NULL;
+}
+
+/* Replaces the cause, and adds the remedy. */
+static void store(struct km_error *error, char *text, const char *format)
+{
+    char *remedy = km_resolve_remedy(text, format);
+
+    if (remedy) {
+        add_remedy(error, remedy);
+        *(remedy - strlen(KM_REMEDY)) = '\0';
+    }
+    put(error->cause, sizeof(error->cause), 0, text);
+}
+
+enum mode { REPLACE, AMEND, ADVISE };
+
+__attribute__((format(printf, 3, 0))) static void
+write_error(struct km_error *error, enum mode mode, const char *format, va_list args)
+{
+    char text[4 * KM_ERROR_CAUSE_MAX]; /* so that a long cause does not displace the remedy */
+    int saved_errno = errno;
+
+    if (!error)
+        return;
+
+    vsnprintf(text, sizeof(text), format, args);
+    if (mode == REPLACE)
+        km_error_assign(error, "", "");
+    if (mode == ADVISE) {
+        km_resolve_remedy(text, format);
+        add_remedy(error, text);
+    } else {
+        store(error, text, format);
+    }
+    errno = saved_errno;
+}
+
+#define WRITE_ERROR(error, mode, format)        \
+    do {                                        \
+        va_list args;                           \
+                                                \
+        va_start(args, format);                 \
+        write_error(error, mode, format, args); \
+        va_end(args);                           \
+    } while (0)
+
+void km_error_set(struct km_error *error, const char *format, ...)
+{
+    WRITE_ERROR(error, REPLACE, format);
 }
 
 void km_error_vset(struct km_error *error, const char *format, va_list args)
 {
-    char reason[KM_ERROR_REASON_MAX];
-    int saved_errno = errno;
-    va_list copy;
-
-    if (!error)
-        return;
-
-    /* The arguments may point into error->reason. */
-    va_copy(copy, args);
-    vsnprintf(reason, sizeof(reason), format, copy);
-    va_end(copy);
-    km_error_copy(error, reason, measure_cause(error, reason, format, args));
-    errno = saved_errno;
-}
-
-void km_error_copy(struct km_error *error, const char *reason, uint32_t cause_len)
-{
-    size_t len = strnlen(reason, KM_ERROR_REASON_MAX - 1);
-
-    if (!error)
-        return;
-
-    memmove(error->reason, reason, len);
-    error->reason[len] = '\0';
-    error->cause_len = cause_len;
+    write_error(error, REPLACE, format, args);
 }
 
 void km_error_set_constant(struct km_error *error, const char *constant)
 {
-    km_error_copy(error, constant, find_separator(constant));
+    char text[KM_ERROR_TEXT_MAX];
+
+    if (!error)
+        return;
+
+    put(text, sizeof(text), 0, constant);
+    km_error_assign(error, "", "");
+    store(error, text, text);
 }
 
-enum km_err km_fail_from(struct km_error *error, enum km_err err, const struct km_error *cause)
+void km_error_amend(struct km_error *error, const char *format, ...)
 {
-    km_error_copy(error, cause->reason, cause->cause_len);
+    WRITE_ERROR(error, AMEND, format);
+}
+
+void km_error_advise(struct km_error *error, const char *format, ...)
+{
+    WRITE_ERROR(error, ADVISE, format);
+}
+
+void km_error_assign(struct km_error *error, const char *cause, const char *remedy)
+{
+    if (!error)
+        return;
+
+    put(error->cause, sizeof(error->cause), 0, cause);
+    put(error->remedy, sizeof(error->remedy), 0, remedy);
+    error->request.reference[0] = '\0';
+}
+
+void km_error_assign_text(struct km_error *error, const char *text, size_t remedy_len)
+{
+    size_t len = strlen(text);
+    bool has_remedy = remedy_len > 0 && remedy_len < len && len - remedy_len > strlen(SEPARATOR);
+
+    km_error_assign(error, text, has_remedy ? text + len - remedy_len : "");
+    if (error && has_remedy && len - remedy_len - strlen(SEPARATOR) < sizeof(error->cause))
+        error->cause[len - remedy_len - strlen(SEPARATOR)] = '\0';
+}
+
+void km_error_copy(struct km_error *error, const struct km_error *from)
+{
+    if (!error || error == from)
+        return;
+
+    km_error_assign(error, from->cause, from->remedy);
+    put(error->request.reference, sizeof(error->request.reference), 0, from->request.reference);
+}
+
+void km_error_sanitize(struct km_error *error)
+{
+    km_sanitize_text(error->cause);
+    km_sanitize_text(error->remedy);
+    km_sanitize_text(error->request.reference);
+}
+
+enum km_err km_fail_from(struct km_error *error, enum km_err err, const struct km_error *from)
+{
+    km_error_copy(error, from);
     return err;
-}
-
-void km_error_set(struct km_error *error, const char *format, ...)
-{
-    va_list args;
-
-    va_start(args, format);
-    km_error_vset(error, format, args);
-    va_end(args);
 }
 
 enum km_err km_fail(struct km_error *error, enum km_err err, const char *format, ...)
 {
-    va_list args;
+    WRITE_ERROR(error, REPLACE, format);
+    return err;
+}
 
-    va_start(args, format);
-    km_error_vset(error, format, args);
-    va_end(args);
+enum km_err km_fail_amended(struct km_error *error, enum km_err err, const char *format, ...)
+{
+    WRITE_ERROR(error, AMEND, format);
     return err;
 }
 
 unsigned long km_fail_rv(struct km_error *error, unsigned long rv, const char *format, ...)
 {
-    va_list args;
-
-    va_start(args, format);
-    km_error_vset(error, format, args);
-    va_end(args);
-
+    WRITE_ERROR(error, REPLACE, format);
     if (error)
         error->rv = rv;
     return rv;
 }
 
-int km_error_cause_len(const struct km_error *error)
+char *km_error_text(const struct km_error *error, char ret[KM_ERROR_TEXT_MAX])
 {
-    return (int)(km_error_remedy(error) ? error->cause_len : strlen(error->reason));
+    size_t len = put(ret, KM_ERROR_TEXT_MAX, 0, error->cause);
+
+    if (km_error_remedy(error)) {
+        len = put(ret, KM_ERROR_TEXT_MAX, len, SEPARATOR);
+        len = put(ret, KM_ERROR_TEXT_MAX, len, error->remedy);
+    }
+    if (len > 0 && error->request.reference[0] != '\0') {
+        len = put(ret, KM_ERROR_TEXT_MAX, len, " ");
+        put(ret, KM_ERROR_TEXT_MAX, len, error->request.reference);
+    }
+    return ret;
+}
+
+char *km_error_flatten(struct km_error *error)
+{
+    km_error_assign(error, KM_ERROR_TEXT(error), "");
+    return error->cause;
 }
 
 const char *km_error_remedy(const struct km_error *error)
 {
-    uint64_t start = (uint64_t)error->cause_len + strlen(REMEDY_SEPARATOR);
-
-    /* The reason may have been truncated or cleared, and cause_len may be from another process. */
-    if (error->cause_len == 0 || start > strlen(error->reason))
-        return NULL;
-    return error->reason + start;
+    return error->cause[0] != '\0' && error->remedy[0] != '\0' ? error->remedy : NULL;
 }
 
 const char *km_err_text(enum km_err err)

@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Error codes and the reasons that accompany them. Each row of KM_ERRORS is a code and its text.
+ * Error codes and the texts that accompany them. Each row of KM_ERRORS is a code and its text.
  * common/pkcs11/error_rv.h maps the codes to CK_RV.
  */
 #pragma once
 
 #include <stdarg.h>
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 
 /* Servers send each other these codes by number, so add new ones only at the end. */
@@ -56,7 +57,18 @@ enum km_err {
 
 #define KM_CHECKED __attribute__((warn_unused_result))
 
-#define KM_ERROR_REASON_MAX 1024 /* bytes, including the terminating NUL */
+/* In bytes, including the terminating NUL. */
+#define KM_ERROR_CAUSE_MAX 1024
+#define KM_ERROR_REMEDY_MAX 512
+#define KM_REFERENCE_SIZE 128
+#define KM_ERROR_TEXT_MAX (KM_ERROR_CAUSE_MAX + KM_ERROR_REMEDY_MAX + KM_REFERENCE_SIZE + 1)
+
+/* In a format, ends the cause and begins the remedy:
+ *
+ *     km_fail(error, KM_ERR_IO, "%s is open to every user" KM_REMEDY "run chmod o= %s", ...)
+ *
+ * Only the functions of this file and km_log understand it. */
+#define KM_REMEDY "\x1f "
 
 /* What a client knows about a request that failed. The texts are empty, and the ids are 0, if they
  * do not apply. */
@@ -64,7 +76,7 @@ struct km_failed_request {
     uint64_t id;          /* only if a server may have executed or refused the request */
     uint64_t approval_id; /* of the approval that the request waits for */
     char rule[72];        /* that denied the request */
-    char remedy[240];
+    char reference[KM_REFERENCE_SIZE]; /* the id and the rule, as the end of a message */
 };
 
 /* What an HSM failed at, from which `keymoot hsm check` chooses another setting. */
@@ -87,19 +99,21 @@ struct km_hsm_failure {
 
 /* The details of a failure. A function that can explain a failure takes `struct km_error *error` as
  * its last parameter and fills it when it fails. The caller provides it, initialized with {0}.
- * Code decides by the fields, and never by the words of the reason. */
+ * Code decides by the fields, and never by the words of a text. The texts are lines for a person,
+ * and never contain a secret. */
 struct km_error {
     unsigned long rv; /* the CK_RV for the application; 0 (CKR_OK) if the function chose none */
-    char reason[KM_ERROR_REASON_MAX]; /* one line for a person; never contains a secret */
-    uint32_t cause_len; /* if the reason has the form "CAUSE; REMEDY", and otherwise 0 */
-    bool lacks_file;    /* a file or directory that the reason names does not exist */
+    char cause[KM_ERROR_CAUSE_MAX];   /* names the object; empty if nothing has failed */
+    char remedy[KM_ERROR_REMEDY_MAX]; /* may be empty */
+    bool lacks_file;                  /* a file or directory that the cause names does not exist */
     struct km_failed_request request;
     struct km_hsm_failure hsm;
 };
 
-/* Sets the reason, truncating it if necessary. Its remedy starts at the first "; " of `format`, and
- * never in an argument. The exception is error->reason itself, which may be an argument to add
- * context to it, and keeps its remedy. `error` may be NULL. Preserves errno. */
+/* The functions that write an error truncate its texts if necessary, preserve errno, and do nothing
+ * if `error` is NULL. Their arguments may point into `error`. */
+
+/* Sets the cause, and the remedy that follows KM_REMEDY in `format`, if any. */
 void km_error_set(struct km_error *error, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
 
@@ -110,24 +124,58 @@ void km_error_vset(struct km_error *error, const char *format, va_list args)
 /* As km_error_set, for a format without conversions that is not a literal, such as from a table. */
 void km_error_set_constant(struct km_error *error, const char *constant);
 
-/* Sets the reason to one that was composed elsewhere, with its cause_len. `error` may be NULL. */
-void km_error_copy(struct km_error *error, const char *reason, uint32_t cause_len);
+/* Rewords the cause, usually to add context to it. A remedy in `format` follows the present one. */
+void km_error_amend(struct km_error *error, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
 
-/* Copies the reason of `cause` with its remedy, and returns `err`. */
-enum km_err km_fail_from(struct km_error *error, enum km_err err, const struct km_error *cause);
+/* Adds a remedy after the present one. */
+void km_error_advise(struct km_error *error, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
 
-/* Sets the reason as km_error_set does, and returns `err`. */
+/* Sets the two texts, such as from the reply of another process. */
+void km_error_assign(struct km_error *error, const char *cause, const char *remedy);
+
+/* Sets the two texts from a message that has the whole text, as km_error_text makes it, and beside
+ * it the length of the remedy at its end. */
+void km_error_assign_text(struct km_error *error, const char *text, size_t remedy_len);
+
+/* Copies the texts of `from`. */
+void km_error_copy(struct km_error *error, const struct km_error *from);
+
+/* Turns each KM_REMEDY in `text`, which was printed with `format`, into "; ". Returns the start of
+ * the remedy, or NULL if there is none. An argument cannot add one: if it has brought a KM_REMEDY,
+ * all of the text is the cause. */
+char *km_resolve_remedy(char *text, const char *format);
+
+/* Applies km_sanitize_text to the texts. */
+void km_error_sanitize(struct km_error *error);
+
+/* As km_error_copy, and returns `err`. */
+enum km_err km_fail_from(struct km_error *error, enum km_err err, const struct km_error *from);
+
+/* As km_error_set, and returns `err`. */
 enum km_err km_fail(struct km_error *error, enum km_err err, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
-/* Sets the reason as km_error_set does, stores `rv` in error->rv, and returns `rv`. */
+/* As km_error_amend, and returns `err`. */
+enum km_err km_fail_amended(struct km_error *error, enum km_err err, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+
+/* As km_error_set, and also stores `rv` in error->rv, and returns `rv`. */
 unsigned long km_fail_rv(struct km_error *error, unsigned long rv, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
-/* Returns the length of the reason without its remedy, in bytes. */
-int km_error_cause_len(const struct km_error *error);
+/* Writes "CAUSE; REMEDY REFERENCE", without the parts that are empty, to `ret`, and returns that.
+ */
+char *km_error_text(const struct km_error *error, char ret[KM_ERROR_TEXT_MAX]);
 
-/* Returns the remedy at the end of the reason (borrowed), or NULL if it has none. */
+/* The same text, valid until the end of the enclosing block. */
+#define KM_ERROR_TEXT(error) km_error_text(error, (char[KM_ERROR_TEXT_MAX]){})
+
+/* Makes the whole text the cause, and returns it, for a message with one field for both. */
+char *km_error_flatten(struct km_error *error);
+
+/* Returns the remedy (borrowed), or NULL if there is none. */
 const char *km_error_remedy(const struct km_error *error);
 
 /* Returns the text of `err`, a static string. */
@@ -141,6 +189,7 @@ void km_openssl_clear_errors(void);
  * macros show it that a failure is not a success. */
 #if defined(__clang_analyzer__) && !defined(KM_DEFINING_ERROR)
 #define km_fail(error, err, ...) (km_error_set(error, __VA_ARGS__), (enum km_err)(err))
-#define km_fail_from(error, err, cause) (km_fail_from(error, err, cause), (enum km_err)(err))
+#define km_fail_amended(error, err, ...) (km_error_amend(error, __VA_ARGS__), (enum km_err)(err))
+#define km_fail_from(error, err, from) (km_error_copy(error, from), (enum km_err)(err))
 #define km_fail_rv(error, rv, ...) (km_error_set(error, __VA_ARGS__), (unsigned long)(rv))
 #endif

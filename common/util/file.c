@@ -339,7 +339,8 @@ static enum km_err lock_and_compare(const struct km_file_draft *draft, struct km
 
     if (km_file_stamp(draft->path) != draft->edit->stamp)
         return km_fail(error, KM_ERR_EXISTS,
-                       "another program changed %s meanwhile, so it was left as it is; try again",
+                       "another program changed %s meanwhile, so it was left as it is" KM_REMEDY
+                       "try again",
                        draft->name);
     return err;
 }
@@ -360,7 +361,8 @@ enum km_err km_file_draft_commit(struct km_file_draft *draft, mode_t mode, struc
             return fail("write", draft->name, error);
 
         return km_fail(error, KM_ERR_EXISTS,
-                       "%s exists already and was left as it is; choose another name", draft->name);
+                       "%s exists already and was left as it is" KM_REMEDY "choose another name",
+                       draft->name);
     }
 
     draft->temporary[0] = '\0';
@@ -493,7 +495,7 @@ enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size
     if (geteuid() == 0 && trail.link_owner != 0 && st.st_uid != trail.link_owner)
         return km_fail(error, KM_ERR_DENIED,
                        "cannot use %s: a user's symbolic link leads to a file that is not that "
-                       "user's; remove the link, or name its target",
+                       "user's" KM_REMEDY "remove the link, or name its target",
                        path);
 
     edit->stamp = stamp_of(&st);

@@ -114,7 +114,7 @@ bool km_file_exists(const char *path);
 bool km_file_is_exposed(const char *path);
 
 /* The warning about a secret in such a file; it takes the path twice. */
-#define KM_FILE_EXPOSED "%s is open to every user; run chmod o= %s"
+#define KM_FILE_EXPOSED "%s is open to every user" KM_REMEDY "run chmod o= %s"
 
 /* As km_file_is_exposed, but only if every user can also change the file. */
 bool km_file_is_world_writable(const char *path);

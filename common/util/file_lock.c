@@ -96,8 +96,9 @@ enum km_err km_file_lock(struct km_file_lock *lock, const char *path, const char
 
     if (err == KM_ERR_BUSY)
         return km_fail(error, KM_ERR_TIMEOUT,
-                       "another program keeps %s locked, so it was left as it is; try again, or "
-                       "remove " LOCK_NAME " from its directory if no keymoot program is running",
+                       "another program keeps %s locked, so it was left as it is" KM_REMEDY
+                       "try again, or remove " LOCK_NAME
+                       " from its directory if no keymoot program is running",
                        name, base);
     if (!err)
         return KM_OK;
@@ -107,8 +108,8 @@ enum km_err km_file_lock(struct km_file_lock *lock, const char *path, const char
 
     if (lstat(lock->path, &st) == 0)
         return km_fail(error, err,
-                       "cannot lock %s: cannot use " LOCK_NAME
-                       " in its directory: %s; remove that if no keymoot program is running",
+                       "cannot lock %s: cannot use " LOCK_NAME " in its directory: %s" KM_REMEDY
+                       "remove that if no keymoot program is running",
                        name, base, cause);
     return km_fail(error, err, "cannot write %s: %s", name, cause);
 }

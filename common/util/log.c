@@ -227,12 +227,7 @@ void km_log(enum km_log_level level, const char *format, ...)
     if (target->sink == SINK_STDERR)
         p += snprintf(p, (size_t)(end - p), "%.64s: %s: ", target->program, levels[level].text);
 
-    struct km_error error = {0}; /* only for the remedy */
     va_list args;
-
-    va_start(args, format);
-    km_error_vset(km_log_style ? &error : NULL, format, args);
-    va_end(args);
 
     va_start(args, format);
     int n = vsnprintf(p, (size_t)(end - p), format, args);
@@ -242,11 +237,12 @@ void km_log(enum km_log_level level, const char *format, ...)
     if (n >= end - p)
         memcpy(end - sizeof("..."), "...", sizeof("..."));
 
+    const char *remedy = km_resolve_remedy(p, format);
     km_sanitize_text(p);
 
     char *styled = NULL;
     if (target->sink == SINK_STDERR && km_log_style)
-        styled = km_log_style(level, line, p, km_error_remedy(&error));
+        styled = km_log_style(level, line, p, remedy);
     p += strlen(p);
     if (styled) {
         write_stderr(styled, strlen(styled));

@@ -251,9 +251,9 @@ static enum km_err check_required(const struct parser *parser, struct km_error *
         return fail_option(missing[0], "is missing", error);
 
     for (size_t i = 0; i < n - 1; i++)
-        km_error_set(&names, "%s%s%s%s", names.reason, i > 0 ? ", " : "", dashes_of(missing[i]),
+        km_error_set(&names, "%s%s%s%s", names.cause, i > 0 ? ", " : "", dashes_of(missing[i]),
                      name_of(missing[i]));
-    return km_fail(error, KM_ERR_ARG, "%s and %s%s are missing", names.reason,
+    return km_fail(error, KM_ERR_ARG, "%s and %s%s are missing", names.cause,
                    dashes_of(missing[n - 1]), name_of(missing[n - 1]));
 }
 

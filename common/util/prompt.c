@@ -33,7 +33,8 @@ enum km_err km_prompt_secret(const char *name, struct km_secret *ret, struct km_
         return km_fail(error, KM_ERR_CONF, "cannot prompt for the %s: no terminal", name);
     if (km_secret_new(&typed, LINE_LEN_MAX) != KM_OK)
         return km_fail(error, KM_ERR_NOMEM,
-                       "cannot read the %s: cannot allocate locked memory; raise the memlock limit",
+                       "cannot read the %s: cannot allocate locked memory" KM_REMEDY
+                       "raise the memlock limit",
                        name);
 
     /* A program that ignores or handles Ctrl-C keeps doing so. */

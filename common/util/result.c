@@ -221,8 +221,6 @@ void km_result_set_error(const char *message, const char *remedy,
         return;
     if (!request)
         request = &none;
-    if (request->id != 0)
-        remedy = request->remedy;
 
     /* clang-format off */
     first_error = json_pack("{s:n, s:o, s:o, s:o, s:o, s:o}",

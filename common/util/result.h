@@ -59,10 +59,10 @@ void km_result_set_precision(size_t flag);
 void km_result_set_error(const char *message, const char *remedy,
                          const struct km_failed_request *request);
 
-/* As KM_LOG_FAILURE with the reason of `error`, whose remedy goes into the result. */
-#define KM_LOG_REASON(result, error)                                                  \
-    (km_result_set_error((error)->reason, km_error_remedy(error), &(error)->request), \
-     KM_LOG_FAILURE(result, "%s", (error)->reason))
+/* As KM_LOG_FAILURE with the text of `error`, whose remedy goes into the result. */
+#define KM_LOG_REASON(result, error)                                                       \
+    (km_result_set_error(KM_ERROR_TEXT(error), km_error_remedy(error), &(error)->request), \
+     KM_LOG_FAILURE(result, "%s", KM_ERROR_TEXT(error)))
 
 /* Prints the result unless it is empty, and ignores later fields. Unless `error_code` is NULL, the
  * result gets the object "error", with that code and the recorded error. Also without

@@ -20,7 +20,7 @@ struct km_secret {
 #define KM_SECRET_EMPTY ((struct km_secret){NULL, 0, 0})
 
 /* The reason for a failure of km_secret_new. */
-#define KM_SECRET_NO_MEMORY "cannot allocate locked memory; raise `ulimit -l`"
+#define KM_SECRET_NO_MEMORY "cannot allocate locked memory" KM_REMEDY "raise `ulimit -l`"
 
 /* Makes `secret` hold `len` zero bytes in locked, undumpable memory. The caller frees with
  * km_secret_free. Errors: KM_ERR_NOMEM (also when the locked-memory limit is reached). */

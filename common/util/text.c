@@ -26,8 +26,8 @@ enum km_err km_text_check(const char *name, ProtobufCBinaryData text, struct km_
 
         if (used == 0 || code == 0)
             return km_fail(error, KM_ERR_CONF,
-                           "%s:%zu: not text in UTF-8; save it as UTF-8, not as UTF-16 or in "
-                           "another encoding",
+                           "%s:%zu: not text in UTF-8" KM_REMEDY
+                           "save it as UTF-8, not as UTF-16 or in another encoding",
                            name, line);
         line += code == '\n';
         at += used;

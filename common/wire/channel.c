@@ -67,7 +67,7 @@ static enum km_err refuse_tls(struct km_channel *channel, const char *what)
         text = km_handshake_refusal();
 
     channel->state = KM_CH_FAILED;
-    if (channel->error.reason[0] == '\0')
+    if (channel->error.cause[0] == '\0')
         km_error_set(&channel->error, "%s%s%s: %s%s", channel->claimed_uri,
                      channel->claimed_uri[0] != '\0' ? ": " : "", what,
                      text ? text : "closed by the peer", remedy_for(code));

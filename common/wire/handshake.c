@@ -86,7 +86,7 @@ static void on_message(int is_sent, int version, int content_type, const void *d
     /* This is libssl's only callback between decryption and decoding, and it has no result. But it
      * gets the buffer that libssl parses next, and these bytes make the first length invalid. */
     memset(body.data, 0xff, body.len);
-    ERR_raise_data(ERR_LIB_USER, ERR_R_UNSUPPORTED, "%s", error.reason);
+    ERR_raise_data(ERR_LIB_USER, ERR_R_UNSUPPORTED, "%s", KM_ERROR_TEXT(&error));
 }
 
 SSL_CTX *km_handshake_context_new(const SSL_METHOD *method)

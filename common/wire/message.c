@@ -33,8 +33,9 @@ static enum km_err unknown(const char *what, uint64_t number, const char *type,
                            struct km_error *error)
 {
     return km_fail(error, KM_ERR_UNSUPPORTED,
-                   "the %s %" PRIu64 " of %s is unknown to this release; upgrade the servers", what,
-                   number, type);
+                   "the %s %" PRIu64 " of %s is unknown to this release" KM_REMEDY
+                   "upgrade the servers",
+                   what, number, type);
 }
 
 static bool read_varint(struct km_reader *in, uint64_t *ret)

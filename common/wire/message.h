@@ -48,8 +48,6 @@ Kmw__Request km_request_of(ProtobufCMessage *op);
 /* A rule that the client acts on: the certificate has ended, so a workload needs a new one. */
 #define KM_RULE_NOT_ENROLLED "not-enrolled"
 
-#define KM_REFERENCE_SIZE 128
-
 /* Writes "(request ID)" or "(request ID, rule NAME)", which ends a message about a failed request
  * and finds its audit record. `rule` may be empty. Returns `ret`. */
 const char *km_request_reference(uint64_t id, const char *rule, char ret[KM_REFERENCE_SIZE]);

@@ -334,7 +334,7 @@ static enum km_err check_shape(const char *path, STACK_OF(X509) * certs, struct 
 
     for (int i = 0; i < n; i++)
         OPENSSL_free(der[i].data);
-    km_error_set(&problem, "%s: %s", path, problem.reason);
+    km_error_amend(&problem, "%s: %s", path, problem.cause);
     return is_valid ? KM_OK : km_fail_from(error, KM_ERR_TLS, &problem);
 }
 
@@ -410,10 +410,11 @@ static enum km_err use_key(struct km_tls *tls, const struct km_tls *previous,
 
     ERR_clear_error();
     if (faccessat(AT_FDCWD, tls->key_path, R_OK, AT_EACCESS) != 0)
-        return km_fail(error, KM_ERR_IO,
-                       "%s has a new key, but this process cannot read %s: %s; reload or restart "
-                       "the application, or keep the key with `keymoot pki renew`",
-                       tls->cert.path, tls->key_path, strerror(errno));
+        return km_fail(
+            error, KM_ERR_IO,
+            "%s has a new key, but this process cannot read %s: %s" KM_REMEDY
+            "reload or restart the application, or keep the key with `keymoot pki renew`",
+            tls->cert.path, tls->key_path, strerror(errno));
     return read_key(tls, error);
 }
 
@@ -750,7 +751,7 @@ static struct km_tls *find_successor(struct km_tls *tls, bool may_change_identit
     uint64_t stamp = km_file_stamp(tls->cert.path) + km_file_stamp(tls->ca.path) + mirror.stamp;
     if (load_successor(tls, &mirror, may_change_identity, &successor, &error) != KM_OK) {
         if (atomic_exchange(&tls->warned_stamp, stamp) != stamp)
-            km_log(KM_LOG_WARN, "keeping the previous certificates: %s", error.reason);
+            km_log(KM_LOG_WARN, "keeping the previous certificates: %s", KM_ERROR_TEXT(&error));
         return NULL;
     }
 

@@ -43,8 +43,8 @@ static enum km_err read_secret(const char *path, enum km_role role, struct km_se
     if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode) || st.st_size <= 0 || st.st_size > KEY_FILE_MAX)
         return km_fail(error, KM_ERR_IO, "%s: not a file of 1 to %d bytes", path, KEY_FILE_MAX);
     if (role == KM_ROLE_SERVER && (st.st_mode & S_IRWXO))
-        return km_fail(error, KM_ERR_IO, "%s: mode %04o is too open; run chmod o= %s", path,
-                       st.st_mode & 07777u, KM_SHELL_WORD(path));
+        return km_fail(error, KM_ERR_IO, "%s: mode %04o is too open" KM_REMEDY "run chmod o= %s",
+                       path, st.st_mode & 07777u, KM_SHELL_WORD(path));
 
     /* A client may have no control over the mode, so it only gets a warning. That is logged once,
      * because a command loads its key for each server. */

@@ -232,8 +232,8 @@ static const char *problem_of(ProtobufCBinaryData der, enum km_x509_use use)
         problem = "is malformed";
     else if ((use == KM_X509_IDENTITY && !is_cheap_to_verify_with(outline->body->key)) ||
              !is_cheap_to_decode(outline->body->key->algorithm))
-        problem =
-            "has an unsupported key; use the named curve P-256, or RSA with the exponent 65537";
+        problem = "has an unsupported key" KM_REMEDY
+                  "use the named curve P-256, or RSA with the exponent 65537";
     else if (count_relative_crl_names(outline->body) > 1)
         problem = "has several CRL distribution points with relative names";
 
@@ -255,8 +255,8 @@ bool km_x509_check_chain(const ProtobufCBinaryData *der, size_t n, struct km_err
             struct km_error cause = {0};
 
             km_error_set_constant(&cause, problem);
-            km_error_set(&cause, "certificate %zu %s", i + 1, cause.reason);
-            km_error_copy(error, cause.reason, cause.cause_len);
+            km_error_amend(&cause, "certificate %zu %s", i + 1, cause.cause);
+            km_error_copy(error, &cause);
             return false;
         }
     }

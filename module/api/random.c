@@ -92,8 +92,9 @@ static CK_RV generate(struct km_token_entry *token, CK_BYTE *out, size_t len)
     } input = {0};
 
     if (getentropy(input.from_kernel, sizeof(input.from_kernel)) != 0)
-        return KM_LOG_FAILURE(CKR_FUNCTION_FAILED, "C_GenerateRandom: the kernel gives no random "
-                                                   "bytes; permit the system call getrandom");
+        return KM_LOG_FAILURE(CKR_FUNCTION_FAILED,
+                              "C_GenerateRandom: the kernel gives no random bytes" KM_REMEDY
+                              "permit the system call getrandom");
     clock_gettime(CLOCK_REALTIME, &input.time);
 
     km_module_lock();

@@ -49,6 +49,6 @@ CK_RV km_new_template_read(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template 
 
 void km_template_log(const struct km_error *error)
 {
-    if (error->reason[0] != '\0')
-        km_log(KM_LOG_WARN, "refused with %s: %s", KM_RV_NAME(error->rv), error->reason);
+    if (error->cause[0] != '\0')
+        km_log(KM_LOG_WARN, "refused with %s: %s", KM_RV_NAME(error->rv), KM_ERROR_TEXT(error));
 }

@@ -207,7 +207,7 @@ static void reload_conf(void)
     bool has_disappeared = stamp == 0 && errno != EACCES;
 
     if (!has_disappeared && stamp != conf_stamp && load_conf(conf_path, &error) != KM_OK)
-        km_log(KM_LOG_WARN, "keeping the previous configuration: %s", error.reason);
+        km_log(KM_LOG_WARN, "keeping the previous configuration: %s", KM_ERROR_TEXT(&error));
 }
 
 /* Under p11-kit, a machine that is not enrolled gets no error, no client and no slots. */
@@ -272,7 +272,7 @@ static CK_RV start(void)
     enum km_err err = configure(&error);
     if (err)
         return KM_LOG_FAILURE(err == KM_ERR_NOMEM ? CKR_HOST_MEMORY : CKR_GENERAL_ERROR,
-                              "C_Initialize: %s", error.reason);
+                              "C_Initialize: %s", KM_ERROR_TEXT(&error));
 
     if (km_remote_client())
         km_client_reload_certificates(km_remote_client(), true /* may_change_identity */);

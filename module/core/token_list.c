@@ -61,7 +61,7 @@ static CK_RV fetch_list(unsigned timeout_ms)
 
     /* If this user may not write the file, `keymoot renew` keeps it up to date. */
     if (km_token_file_write(km_process_token_file_base(), reply->token_list, &error) != KM_OK)
-        km_log(KM_LOG_DEBUG, "%s", error.reason);
+        km_log(KM_LOG_DEBUG, "%s", KM_ERROR_TEXT(&error));
     return take_list(reply->token_list);
 }
 

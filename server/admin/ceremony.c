@@ -46,7 +46,7 @@ struct work {
 
 __attribute__((format(printf, 1, 2))) static int failed(const char *format, ...)
 {
-    char text[2 * KM_ERROR_REASON_MAX];
+    char text[2 * KM_ERROR_CAUSE_MAX];
     va_list args;
 
     va_start(args, format);
@@ -122,14 +122,14 @@ static int init(struct work *w)
 
     read_cluster(w);
     if (km_hsm_list_keysets(&w->conf.hsm.conf, &held, &w->error))
-        return failed("%s", w->error.reason);
+        return failed("%s", KM_ERROR_TEXT(&w->error));
     if (!is_admitted(w, &held))
         return failed("%s (the cluster has key sets; if all HSMs and spares are lost, see keymoot "
                       "hsm reset)",
-                      w->error.reason);
+                      KM_ERROR_TEXT(&w->error));
 
     if (km_hsm_init(&w->conf.hsm.conf, &existing, &w->error))
-        return failed("%s", w->error.reason);
+        return failed("%s", KM_ERROR_TEXT(&w->error));
 
     km_result_set("key_set=%u changed=%d", existing > 0 ? existing : 1, existing == 0);
     if (existing > 0) {
@@ -157,12 +157,12 @@ static int request(struct work *w)
     const char *path = w->files.out;
 
     if (km_hsm_request(&w->conf.hsm.conf, &w->credentials, &file, fingerprint, &w->error))
-        return failed("%s", w->error.reason);
+        return failed("%s", KM_ERROR_TEXT(&w->error));
 
     bool is_written = km_ceremony_files_write(&w->files, file, &w->error);
     free(file.data);
     if (!is_written)
-        return failed("%s", w->error.reason);
+        return failed("%s", KM_ERROR_TEXT(&w->error));
 
     printf("Wrote %s, a request for the cluster's key sets. Its fingerprint is:\n\n"
            "    %s\n\n"
@@ -186,7 +186,7 @@ static int join(struct work *w)
     read_cluster(w);
     if (km_hsm_join(&w->conf.hsm.conf, &w->credentials, &w->files.in, &w->cluster.listed,
                     !w->options->no_sponsor, &sets, &w->error))
-        return failed("%s", w->error.reason);
+        return failed("%s", KM_ERROR_TEXT(&w->error));
 
     if (!w->is_online)
         km_print(stdout, "The cluster was not asked whether the sponsor was removed.\n");
@@ -272,11 +272,11 @@ static int sponsor(struct work *w)
     struct km_keyset_list held;
 
     if (!check_hsm(w, &held))
-        return failed("%s", w->error.reason);
+        return failed("%s", KM_ERROR_TEXT(&w->error));
 
     if (km_hsm_request_read(&w->conf.hsm.conf, &w->credentials, &w->files.in, attestation, &info,
                             &w->error))
-        return failed("%s: %s", w->options->in, w->error.reason);
+        return failed("%s: %s", w->options->in, KM_ERROR_TEXT(&w->error));
     if (!w->is_online && has_served(w) && !w->options->allows_offline)
         return failed("cannot ask the cluster whether server %s was removed; start server %s, or "
                       "make sure of that yourself and add --allow-offline",
@@ -293,7 +293,7 @@ static int sponsor(struct work *w)
     bool is_written = !err && km_ceremony_files_write(&w->files, grant, &w->error);
     free(grant.data);
     if (!is_written)
-        return failed("%s", w->error.reason);
+        return failed("%s", KM_ERROR_TEXT(&w->error));
 
     km_print(stdout,
              "Wrote %s, which contains the key sets, wrapped for the HSM of server %s only.\n"
@@ -335,11 +335,11 @@ static bool check_older_sets(struct work *w, const struct km_keyset_list *held)
         if (set->is_retired || km_keyset_list_has(held, set))
             continue;
         if (km_keyset_list_find(held, set->number)) {
-            km_error_set(
-                &w->error,
-                "key set %u is damaged in the token %s; run keymoot hsm join with a sponsor that "
-                "has it, or run keymoot hsm retire if no key and no backup needs it",
-                set->number, w->conf.hsm.token);
+            km_error_set(&w->error,
+                         "key set %u is damaged in the token %s" KM_REMEDY
+                         "run keymoot hsm join with a sponsor that has it, or run keymoot hsm "
+                         "retire if no key and no backup needs it",
+                         set->number, w->conf.hsm.token);
             return false;
         }
 
@@ -354,7 +354,7 @@ static int rotate(struct work *w)
     struct km_keyset_list held;
 
     if (!check_hsm(w, &held) || !check_older_sets(w, &held))
-        return failed("%s", w->error.reason);
+        return failed("%s", KM_ERROR_TEXT(&w->error));
 
     unsigned current = km_keyset_list_newest(&w->cluster.listed);
     unsigned number = km_keyset_list_newest(&held);
@@ -366,7 +366,7 @@ static int rotate(struct work *w)
         number = (number > current ? number : current) + 1;
 
     if (km_hsm_rotate(&w->conf.hsm.conf, so_pin(w), number, &w->error))
-        return failed("%s", w->error.reason);
+        return failed("%s", KM_ERROR_TEXT(&w->error));
 
     notify_server(w);
     km_result_set("key_set=%u", number);
@@ -390,7 +390,7 @@ static int discard(struct work *w)
     bool is_declined;
 
     if (km_ceremony_discard(&w->conf, &w->options->confirm, &is_declined, &w->error))
-        return failed("%s", w->error.reason);
+        return failed("%s", KM_ERROR_TEXT(&w->error));
     if (is_declined) /* km_confirm has said so */
         return EXIT_FAILURE;
 
@@ -403,7 +403,7 @@ static int check_token(struct work *w)
     bool works = km_hsm_check_run(&w->conf, w->files.so_pin, w->options->unit, &w->error);
 
     if (km_hsm_check_close_report(&w->error) != KM_OK || !works)
-        return failed("%s", w->error.reason);
+        return failed("%s", KM_ERROR_TEXT(&w->error));
     return EXIT_SUCCESS;
 }
 
@@ -420,7 +420,7 @@ static int status_for_master_key(struct work *w)
         return failed("the HSM is unused, because it does not encrypt the master key; run `keymoot "
                       "master-key protect --protection hsm`");
     if (km_master_key_test_hardware(w->conf.master_key, &w->error) != KM_OK)
-        return failed("%s", w->error.reason);
+        return failed("%s", KM_ERROR_TEXT(&w->error));
 
     km_print_hanging(stdout, STATUS_INDENT,
                      "server   %s: its HSM is up, and decrypts the master key\n", w->conf.name);
@@ -518,7 +518,7 @@ static int test_master_key(struct work *w)
     fflush(stdout);
     return failed("that step has succeeded, but unless this is a spare HSM, server %s would not "
                   "serve after a restart: %s",
-                  w->conf.name, w->error.reason);
+                  w->conf.name, KM_ERROR_TEXT(&w->error));
 }
 
 /* Only root can use a TPM, so this fetches the storage key before the command changes its user. */
@@ -545,10 +545,10 @@ static int run_command(struct work *w, int (*run)(struct work *w))
     /* Both need the caller's rights, which the next step gives up. */
     if (run == check_token ? km_hsm_check_open_report(w->options->out, &error) != KM_OK
                            : !unlock_tls_key(w, &error))
-        return failed("%s", error.reason);
+        return failed("%s", KM_ERROR_TEXT(&error));
 
     if (!km_ceremony_files_open(&w->files, w->options, &w->conf, &error))
-        code = failed("%s", error.reason);
+        code = failed("%s", KM_ERROR_TEXT(&error));
     else if (run == status || flock(fd, LOCK_EX | LOCK_NB) == 0)
         code = run(w);
     else if (errno == EWOULDBLOCK)
@@ -589,7 +589,7 @@ int km_ceremony_run(const struct km_offline_options *options)
     else
         err = km_server_conf_read(options->config, &w.conf, &error);
     if (err)
-        return failed("%s; --server-config takes a server.conf", error.reason);
+        return failed("%s; --server-config takes a server.conf", KM_ERROR_TEXT(&error));
 
     w.credentials = (struct km_hsm_credentials){w.conf.certificate, w.conf.key, w.conf.ca};
     if (km_log_open("keymoot", "none", KM_LOG_ERROR)) /* errors are printed by failed() */

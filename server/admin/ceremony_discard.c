@@ -211,7 +211,7 @@ static enum km_err destroy_keys(const struct km_server_conf *conf, struct km_lib
     KM_TRY(make_plan(conf, plan, error));
     if (memcmp(confirmed, plan->reasons, sizeof(confirmed)) != 0)
         return km_fail(error, KM_ERR_BUSY,
-                       "the cluster's key sets have changed; run the command again");
+                       "the cluster's key sets have changed" KM_REMEDY "run the command again");
 
     for (size_t i = 0; i < plan->sets.n_keys; i++)
         if (plan->reasons[i])

@@ -51,7 +51,8 @@ static bool write_file(const char *path, ProtobufCBinaryData content, struct km_
 {
     /* A mistyped --out must not replace a private key or a backup. */
     if (km_file_exists(path) && !is_replaceable(path)) {
-        km_error_set(error, "%s exists and is not a request or a grant; choose another --out",
+        km_error_set(error,
+                     "%s exists and is not a request or a grant" KM_REMEDY "choose another --out",
                      path);
         return false;
     }
@@ -106,7 +107,7 @@ bool km_ceremony_files_write(const struct km_ceremony_files *files, ProtobufCBin
         !km_file_write_all(files->writer_fd, content.data, content.len) ||
         km_file_read_all(files->writer_fd, error, sizeof(*error)) != sizeof(*error))
         km_error_set(error, "cannot write %s: the process that writes it has ended", files->out);
-    return error->reason[0] == '\0';
+    return error->cause[0] == '\0';
 }
 
 /* A grant is named after the requesting server. An invalid request is reported later. */
@@ -190,7 +191,7 @@ bool km_ceremony_files_open(struct km_ceremony_files *files,
 
         /* The message leaves out the value, which may be the PIN itself. */
         if (!km_source_path(files->so_pin, path) || !km_file_exists(path)) {
-            km_error_set(error, "--so-pin-file names no file; check the path");
+            km_error_set(error, "--so-pin-file names no file" KM_REMEDY "check the path");
             return false;
         }
     }

@@ -252,8 +252,7 @@ static bool log_in(struct check *check, struct km_error *error)
     if (check->so_pin && conf->quirks.has_trusted)
         err = km_hsm_test_login(conf, CKU_SO, check->so_pin, &token, error);
     if (err) {
-        km_error_set(error, "%s; correct --so-pin-file, or set trusted = no in [hsm]",
-                     error->reason);
+        km_error_advise(error, "correct --so-pin-file, or set trusted = no in [hsm]");
         return report_without_names("login of the SO", err);
     }
 
@@ -273,8 +272,9 @@ static bool clean_up(const struct check *check, const char *what, struct km_erro
     enum km_err err = km_hsm_remove_scratch(&check->conf, &n, &cause);
     if (err) {
         km_error_set(error,
-                     "%s; repeat the command to remove the objects labeled \"keymoot %s...\"",
-                     cause.reason, check->cluster);
+                     "%s" KM_REMEDY
+                     "repeat the command to remove the objects labeled \"keymoot %s...\"",
+                     KM_ERROR_TEXT(&cause), check->cluster);
         return report_without_names("cleanup", err);
     }
 
@@ -378,7 +378,7 @@ static bool try_mode(struct check *check, enum mode mode, struct km_error *error
             return false;
         if (is_interrupted) {
             km_hsm_check_print_text("\nThe check was interrupted.\n");
-            km_error_set_constant(error, "interrupted; the test objects were removed");
+            km_error_set_constant(error, "interrupted" KM_REMEDY "the test objects were removed");
             return false;
         }
 
@@ -476,13 +476,14 @@ static bool conclude(const struct check *check, struct km_error *error)
         print_mode(check, mode);
 
     if (best == N_MODES) {
-        km_error_set(error, "no mode works; to rule out keymootd.service, add --unit none; "
-                            "otherwise attach the file from --out to a bug report");
+        km_error_set(error, "no mode works" KM_REMEDY
+                            "to rule out keymootd.service, add --unit none; otherwise attach the "
+                            "file from --out to a bug report");
         return false;
     }
 
     print_recommendation(check, best);
-    km_error_set(error, "the given settings do not work; use those above");
+    km_error_set(error, "the given settings do not work" KM_REMEDY "use those above");
     return given->works && !has_changed_any(given) && !check->unit_lines;
 }
 

@@ -344,7 +344,7 @@ static bool run_step(struct tester *t, step_fn *step, struct key *key, const str
         usleep(RETRY_US);
     }
 
-    if (t->error->reason[0] == '\0')
+    if (t->error->cause[0] == '\0')
         km_error_set(t->error, "%s", KM_RV_NAME(t->error->rv));
     return result == KM_BE_OK;
 }
@@ -381,7 +381,7 @@ static bool test_mechanisms(struct tester *t, struct key *key)
         }
 
         if (t->error->hsm.mechanism != mech->type)
-            km_error_set(t->error, "%s: %s", mech->name, t->error->reason);
+            km_error_amend(t->error, "%s: %s", mech->name, t->error->cause);
         t->error->hsm.mechanism = mech->type;
 
         /* File encryption and the agent rely on GCM if the HSM lists it. */
@@ -391,7 +391,7 @@ static bool test_mechanisms(struct tester *t, struct key *key)
     }
 
     if (n_working == 0 && (key->kind->flags & REQUIRED)) {
-        *t->error = (struct km_error){.reason = "no mechanism works"};
+        *t->error = (struct km_error){.cause = "no mechanism works"};
         return fail(t, key->kind->name);
     }
 

@@ -40,14 +40,14 @@ enum km_err km_hsm_check_open_report(const char *path, struct km_error *error)
 
     int fd = file_fd = open(path, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0644);
     if (fd < 0 || fstat(fd, &file) != 0)
-        return km_fail(error, KM_ERR_IO, "cannot write %s: %s; choose another --out", path,
-                       strerror(errno));
+        return km_fail(error, KM_ERR_IO, "cannot write %s: %s" KM_REMEDY "choose another --out",
+                       path, strerror(errno));
 
     /* A mistyped --out must not replace a key or a configuration. */
     bool is_report = pread(fd, start, strlen(TITLE), 0) > 0 && strcmp(start, TITLE) == 0;
     if (!S_ISREG(file.st_mode) || (file.st_size > 0 && !is_report))
-        return km_fail(error, KM_ERR_EXISTS, "%s exists and is not a report; choose another --out",
-                       path);
+        return km_fail(error, KM_ERR_EXISTS,
+                       "%s exists and is not a report" KM_REMEDY "choose another --out", path);
     if (ftruncate(fd, 0) != 0)
         return km_fail(error, KM_ERR_IO, "cannot empty %s: %s", path, strerror(errno));
 
@@ -59,7 +59,8 @@ enum km_err km_hsm_check_close_report(struct km_error *error)
     km_closep(&file_fd);
     file_fd = -1;
     if (write_errno != 0)
-        return km_fail(error, KM_ERR_IO, "cannot write the report: %s; choose another --out",
+        return km_fail(error, KM_ERR_IO,
+                       "cannot write the report: %s" KM_REMEDY "choose another --out",
                        strerror(write_errno));
     return KM_OK;
 }
@@ -98,7 +99,7 @@ void km_hsm_check_print_heading(const char *mode, const char *heading)
 
 void km_hsm_check_print(const char *result, const char *name, const char *text)
 {
-    char copy[KM_ERROR_REASON_MAX];
+    char copy[KM_ERROR_CAUSE_MAX];
     char *rest = NULL;
     size_t column = TEXT_COLUMN;
 
@@ -126,8 +127,8 @@ void km_hsm_check_print(const char *result, const char *name, const char *text)
 
 void km_hsm_check_print_cause(const char *result, const char *name, const struct km_error *error)
 {
-    char cause[KM_ERROR_REASON_MAX];
+    char cause[KM_ERROR_CAUSE_MAX];
 
-    snprintf(cause, sizeof(cause), "%.*s", km_error_cause_len(error), error->reason);
+    snprintf(cause, sizeof(cause), "%s", error->cause);
     km_hsm_check_print(result, name, cause);
 }

@@ -66,7 +66,7 @@ bool km_hsm_check_confine(const struct km_server_conf *conf, const struct km_hsm
     }
     if (err) {
         km_hsm_check_print("FAILED", ROW, "cannot read the unit");
-        km_error_set(error, "%s; give another --unit, or --unit none", error->reason);
+        km_error_advise(error, "give another --unit, or --unit none");
         return false;
     }
 
@@ -76,9 +76,10 @@ bool km_hsm_check_confine(const struct km_server_conf *conf, const struct km_hsm
     if (!finds_token(hsm, &unit, NULL) && finds_token(hsm, NULL, NULL)) {
         km_hsm_check_print("FAILED", ROW, "keymootd.service keeps the library from its token");
         if (!finds_token(hsm, &unit, KM_UNIT_USB_LINES)) {
-            km_error_set(error, "the library works only outside keymootd.service; with `systemctl "
-                                "edit keymootd`, add its directories to ReadWritePaths= and its "
-                                "device to DeviceAllow= (docs/reference/hsm.md)");
+            km_error_set(error,
+                         "the library works only outside keymootd.service" KM_REMEDY
+                         "with `systemctl edit keymootd`, add its directories to ReadWritePaths= "
+                         "and its device to DeviceAllow= (docs/reference/hsm.md)");
             return false;
         }
 
@@ -89,7 +90,7 @@ bool km_hsm_check_confine(const struct km_server_conf *conf, const struct km_hsm
 
     if (km_unit_enter(&unit, error) != KM_OK) {
         km_hsm_check_print_cause("FAILED", ROW, error);
-        km_error_set(error, "%s; add --unit none", error->reason);
+        km_error_advise(error, "add --unit none");
         return false;
     }
 

@@ -31,7 +31,8 @@ static enum km_err create_data_dir(const struct km_server_conf *conf, bool is_jo
 
     KM_TRY(km_service_user_enter(conf, true /* creates_dirs */, error));
     if (is_new_cluster && km_source_has_hidden_bytes(conf->master_key))
-        return km_fail(error, KM_ERR_CONF, "%s has " KM_HIDDEN_BYTES "; save it without them",
+        return km_fail(error, KM_ERR_CONF,
+                       "%s has " KM_HIDDEN_BYTES KM_REMEDY "save it without them",
                        conf->master_key);
 
     return km_data_dir_init(conf, is_join, ret_is_repeat, error);
@@ -44,7 +45,7 @@ static int init(const struct km_server_conf *conf, bool is_join)
 
     enum km_err err = create_data_dir(conf, is_join, &is_repeat, &error);
     if (err) {
-        km_log(KM_LOG_ERROR, "%s", error.reason);
+        km_log(KM_LOG_ERROR, "%s", KM_ERROR_TEXT(&error));
         return err == KM_ERR_CONF ? EX_CONFIG : EXIT_FAILURE;
     }
 
@@ -65,7 +66,7 @@ int km_init_run(const struct km_offline_options *options)
     struct km_error error = {0};
 
     if (km_server_conf_read(options->config, &conf, &error) != KM_OK)
-        return KM_LOG_FAILURE(EX_CONFIG, "%s%s", error.reason,
+        return KM_LOG_FAILURE(EX_CONFIG, "%s%s", KM_ERROR_TEXT(&error),
                               km_file_exists(options->config) ? "" : "; name a server.conf");
 
     return init(&conf, options->joins);

@@ -44,8 +44,8 @@ static int parse_and_run(const char *group, const char *name, int argc, char **a
 
     km_offline_options_init(&options, km_offline_find(group, name), table);
     if (km_options_parse(table, argc, argv, &error) != KM_OK)
-        return KM_LOG_FAILURE(EXIT_USAGE, "%s; see `keymoot %s%s%s --help`", error.reason, group,
-                              name[0] != '\0' ? " " : "", name);
+        return KM_LOG_FAILURE(EXIT_USAGE, "%s" KM_REMEDY "see `keymoot %s%s%s --help`",
+                              KM_ERROR_TEXT(&error), group, name[0] != '\0' ? " " : "", name);
 
     if (options.is_json)
         km_result_open();

@@ -54,11 +54,10 @@ static enum km_err read_note(const struct km_server_conf *conf, struct km_error 
 
     KM_CLEANUP(km_closep) int fd = open(note_path, O_RDONLY | O_CLOEXEC);
     if (fd < 0 && lstat(note_path, &(struct stat){0}) == 0)
-        return km_fail(
-            error, KM_ERR_IO,
-            "cannot read %s, which says whether the HSM has rejected the PIN; give it to "
-            "the server's user, or delete it",
-            note_path);
+        return km_fail(error, KM_ERR_IO,
+                       "cannot read %s, which says whether the HSM has rejected the PIN" KM_REMEDY
+                       "give it to the server's user, or delete it",
+                       note_path);
 
     if (fd >= 0 && km_file_read_all(fd, &stored, sizeof(stored)) == sizeof(stored) &&
         stored.stamp == note.stamp)
@@ -88,18 +87,28 @@ static bool is_pin_in_doubt(void)
     return km_proxy_is_login_unanswered() && note.state != PIN_ACCEPTED;
 }
 
-static void print_reason(const struct km_error *error)
+static void print_line(const char *text)
 {
-    km_file_write_all(STDERR_FILENO, error->reason, strlen(error->reason));
+    km_file_write_all(STDERR_FILENO, text, strlen(text));
     km_file_write_all(STDERR_FILENO, "\n", 1);
 }
 
-/* Gives the parent the reason on standard error, and its cause_len in place of the output. A signal
- * handler may call this. */
+/* Gives the parent a line with the cause, KM_REMEDY and the remedy. A signal handler may call this.
+ */
 static void report_failure(const struct km_error *error)
 {
-    print_reason(error);
-    km_file_write_all(STDOUT_FILENO, &error->cause_len, sizeof(error->cause_len));
+    struct km_error clean = *error;
+
+    km_error_sanitize(&clean);
+    km_file_write_all(STDERR_FILENO, clean.cause, strlen(clean.cause));
+    if (km_error_remedy(&clean))
+        km_file_write_all(STDERR_FILENO, KM_REMEDY, strlen(KM_REMEDY));
+    print_line(clean.remedy);
+}
+
+static void print_reason(const struct km_error *error)
+{
+    print_line(KM_ERROR_TEXT(error));
 }
 
 static void on_timeout(int number)
@@ -119,7 +128,8 @@ static void on_timeout(int number)
     if (is_in_doubt)
         write_note(PIN_REFUSED);
 
-    km_error_set_constant(&error, "the HSM did not respond in time; check its connection");
+    km_error_set_constant(&error,
+                          "the HSM did not respond in time" KM_REMEDY "check its connection");
     report_failure(&error);
     _exit(is_in_doubt ? EX_NOPERM : EXIT_FAILURE);
 }
@@ -133,8 +143,8 @@ static enum km_err ask_hsm(const struct km_server_conf *conf, bool decrypts,
     KM_TRY(read_note(conf, error));
     if (note.state == PIN_REFUSED)
         return km_fail(error, KM_ERR_DENIED,
-                       "the HSM has rejected the PIN from %s before, or has not answered; correct "
-                       "that file, or touch it to allow another attempt",
+                       "the HSM has rejected the PIN from %s before, or has not answered" KM_REMEDY
+                       "correct that file, or touch it to allow another attempt",
                        conf->hsm.pin);
 
     if (generate_s == 0)
@@ -151,7 +161,7 @@ static enum km_err ask_hsm(const struct km_server_conf *conf, bool decrypts,
         return err;
 
     write_note(PIN_REFUSED);
-    return km_fail(error, err, "%s; check the PIN", error->reason);
+    return km_fail_amended(error, err, "%s" KM_REMEDY "check the PIN", error->cause);
 }
 
 static enum km_err enter_service_user(const struct km_server_conf *conf, struct km_error *error)
@@ -170,7 +180,8 @@ static enum km_err filter(const struct km_server_conf *conf, bool decrypts, stru
     KM_CLEANUP(km_secret_free) struct km_secret output = KM_SECRET_EMPTY;
 
     if (!conf->hsm.is_there)
-        return km_fail(error, KM_ERR_CONF, "%s has no [hsm] section; put it back", conf->path);
+        return km_fail(error, KM_ERR_CONF, "%s has no [hsm] section" KM_REMEDY "put it back",
+                       conf->path);
 
     KM_TRY(enter_service_user(conf, error));
     if (km_secret_new(&input, KM_STORAGE_ENCRYPTED_MAX) != KM_OK ||
@@ -210,7 +221,7 @@ static enum km_err for_each_storage_key(const struct km_server_conf *conf, stora
     }
 
     if (err)
-        km_error_set(error, "the TPM has not decrypted the server's keys: %s", error->reason);
+        km_error_amend(error, "the TPM has not decrypted the server's keys: %s", error->cause);
     return err;
 }
 
@@ -253,7 +264,7 @@ static enum km_err test_tpm(const struct km_server_conf *conf, struct km_error *
 
     enum km_err err = for_each_storage_key(conf, decrypt_with_tpm, error);
     if (err)
-        write_tpm_problem(error->reason, (size_t)km_error_cause_len(error));
+        write_tpm_problem(error->cause, strlen(error->cause));
     else
         unlink(TPM_PROBLEM_PATH);
     return err;
@@ -264,10 +275,11 @@ static enum km_err read_tpm_problem(struct km_error *error)
     uint8_t *text = NULL;
     size_t len = 0;
 
-    if (km_file_read(TPM_PROBLEM_PATH, KM_ERROR_REASON_MAX, &text, &len, NULL) != KM_OK)
+    if (km_file_read(TPM_PROBLEM_PATH, KM_ERROR_CAUSE_MAX, &text, &len, NULL) != KM_OK)
         return KM_OK;
 
-    km_error_set(error, "%s; " KM_LOST_TPM_ADVICE ", then run `systemctl start keymootd-tpm`",
+    km_error_set(error,
+                 "%s" KM_REMEDY KM_LOST_TPM_ADVICE ", then run `systemctl start keymootd-tpm`",
                  (char *)text);
     free(text);
     return KM_ERR_IO;
@@ -285,8 +297,7 @@ int km_storage_main(const char *verb, const char *config)
 
     signal(SIGPIPE, SIG_IGN);
     if (km_server_conf_read(config, &conf, &error) != KM_OK) {
-        km_error_set(&error, "%s; correct that server.conf, or name another (see --help)",
-                     error.reason);
+        km_error_advise(&error, "correct that server.conf, or name another (see --help)");
         report(&error);
         return EX_CONFIG;
     }

@@ -130,7 +130,7 @@ static bool write_batch(struct km_audit *audit, struct km_audit_chain *ret_head)
     struct km_error damage = {0};
 
     if (!km_audit_log_check_open(audit->log, &damage))
-        km_audit_report_damage(audit, damage.reason, NULL);
+        km_audit_report_damage(audit, KM_ERROR_TEXT(&damage), NULL);
     if (!km_audit_write_damage(audit))
         return false;
 
@@ -294,8 +294,8 @@ static enum km_err resume(struct km_audit *audit, const char *dir, struct km_err
     km_audit_load_damage(audit);
     if (end.torn_bytes > 0)
         report_torn_tail(audit, end.torn_bytes);
-    if (end.damage.reason[0] != '\0')
-        km_audit_report_damage(audit, end.damage.reason, NULL);
+    if (end.damage.cause[0] != '\0')
+        km_audit_report_damage(audit, KM_ERROR_TEXT(&end.damage), NULL);
     return KM_OK;
 }
 

@@ -86,7 +86,8 @@ void km_audit_copies_open(struct km_audit *audit)
         /* Remove an empty directory: retention has left nothing of that server's log. */
         km_audit_directory(audit, server, dir);
         if (rmdir(dir) != 0 && add_copy(audit, server, &error) != KM_OK)
-            km_log(KM_LOG_ERROR, "audit: cannot open the copy in %s: %s", dir, error.reason);
+            km_log(KM_LOG_ERROR, "audit: cannot open the copy in %s: %s", dir,
+                   KM_ERROR_TEXT(&error));
     }
 
     closedir(stream);
@@ -94,7 +95,8 @@ void km_audit_copies_open(struct km_audit *audit)
 
 static void log_damage(const struct km_audit_copy *copy, const struct km_error *error)
 {
-    km_log(KM_LOG_ERROR, "audit: the copy in %s is damaged: %s", copy->log->dir, error->reason);
+    km_log(KM_LOG_ERROR, "audit: the copy in %s is damaged: %s", copy->log->dir,
+           KM_ERROR_TEXT(error));
 }
 
 void km_audit_copies_check(struct km_audit *audit)

@@ -80,7 +80,7 @@ static size_t make_damage_line(const struct km_audit *audit, const struct km_aud
         .args = args,
         .n_args = KM_COUNT(args),
         .outcome = "answer",
-        .reason = damage->cause.reason,
+        .reason = KM_ERROR_TEXT(&damage->cause),
     };
 
     km_hex_encode(last->hash, sizeof(last->hash), hash, sizeof(hash));
@@ -136,7 +136,7 @@ static void load_damage_record(struct km_audit *audit, uint64_t sequence)
         return;
 
     json_auto_t *fields = km_audit_fields_parse(record.line, record.len);
-    char reason[KM_ERROR_REASON_MAX];
+    char reason[KM_ERROR_CAUSE_MAX];
 
     /* The record may be forged, and its reason is shown in a warning. */
     km_audit_field_text(fields, "reason", reason, sizeof(reason));
@@ -202,7 +202,7 @@ static enum km_err follow(const struct km_audit *audit, const struct km_audit_ch
 
     enum km_err err = follow_chain(audit, &chain, head->sequence, error);
     if (err)
-        km_error_set(error, "at record %" PRIu64 ": %s", chain.sequence, error->reason);
+        km_error_amend(error, "at record %" PRIu64 ": %s", chain.sequence, error->cause);
     return err == KM_ERR_NOT_FOUND ? KM_ERR_CORRUPT : err;
 }
 
@@ -227,10 +227,10 @@ bool km_audit_compare(struct km_audit *audit, const struct km_audit_chain *commi
         err = follow(audit, committed, &head, &error);
 
     if (err == KM_ERR_CORRUPT) {
-        km_audit_report_damage(audit, error.reason, committed);
+        km_audit_report_damage(audit, KM_ERROR_TEXT(&error), committed);
     } else if (err) {
         km_log(KM_LOG_ERROR, "audit: cannot compare the log with the committed head: %s",
-               error.reason);
+               KM_ERROR_TEXT(&error));
         return false;
     }
 
@@ -296,8 +296,9 @@ static enum km_err verify_step(struct km_audit *audit, struct km_error *error)
         if (!err)
             err = verify_record(audit, &record, error);
         if (err)
-            return km_fail(error, err == KM_ERR_NOT_FOUND ? KM_ERR_CORRUPT : err,
-                           "after record %" PRIu64 ": %s", verifier->chain.sequence, error->reason);
+            return km_fail_amended(error, err == KM_ERR_NOT_FOUND ? KM_ERR_CORRUPT : err,
+                                   "after record %" PRIu64 ": %s", verifier->chain.sequence,
+                                   error->cause);
 
         note_drop(verifier, &record);
     }
@@ -356,10 +357,10 @@ static void verify(struct km_audit *audit)
         end_verification(verifier, 0); /* begin again, at the newer damage record */
     } else if (err == KM_OK || err == KM_ERR_CORRUPT) {
         if (err)
-            km_audit_report_damage(audit, error.reason, NULL);
+            km_audit_report_damage(audit, KM_ERROR_TEXT(&error), NULL);
         end_verification(verifier, KM_DAY_MS);
     } else if (err != KM_ERR_BUSY) {
-        km_log(KM_LOG_WARN, "audit: cannot verify the log: %s", error.reason);
+        km_log(KM_LOG_WARN, "audit: cannot verify the log: %s", KM_ERROR_TEXT(&error));
         end_verification(verifier, VERIFY_RETRY_MS);
     }
 }
@@ -370,12 +371,12 @@ void km_audit_look_for_damage(struct km_audit *audit)
     int64_t start_ms = km_now_ms();
 
     if (!km_audit_log_check_open(audit->log, &error))
-        km_audit_report_damage(audit, error.reason, NULL);
+        km_audit_report_damage(audit, KM_ERROR_TEXT(&error), NULL);
 
     /* Checking thousands of segments is slow, so spend only a hundredth of the time on it. */
     if (start_ms >= audit->next_file_check_ms) {
         if (!km_audit_log_check_closed(audit->log, &error))
-            km_audit_report_damage(audit, error.reason, NULL);
+            km_audit_report_damage(audit, KM_ERROR_TEXT(&error), NULL);
         km_audit_copies_check(audit);
         audit->next_file_check_ms = start_ms + MIN(100 * (km_now_ms() - start_ms), PAUSE_MAX_MS);
     }

@@ -136,8 +136,9 @@ static enum km_err scan_last_segment(const struct km_audit_log *log, struct scan
     while (!(err = km_segment_next(reader, true /* is_closed */, &record, error))) {
         err = km_audit_line_parse(record.line, record.len, &ret->last, error);
         if (err) {
-            km_error_set(error, "record %" PRIu64 ": %s",
-                         ret->valid_bytes > 0 ? ret->last.self.sequence + 1 : first, error->reason);
+            km_error_amend(error, "record %" PRIu64 ": %s",
+                           ret->valid_bytes > 0 ? ret->last.self.sequence + 1 : first,
+                           error->cause);
             ret->is_torn = record.line[record.len - 1] != '\n' || strlen(record.line) < record.len;
             break;
         }
@@ -387,8 +388,8 @@ static bool check_open(struct km_audit_log *log, struct km_error *error)
         km_segment_path(log->dir, segment->first, exists ? ORIGINAL : KM_SEGMENT_PLAIN, saved);
         bool is_saved = save_content(log->fd, 0, saved);
 
-        km_error_set(error, "the open segment %s was %s; its records %s %s", strrchr(path, '/') + 1,
-                     exists ? "replaced" : "deleted",
+        km_error_set(error, "the open segment %s was %s" KM_REMEDY "its records %s %s",
+                     strrchr(path, '/') + 1, exists ? "replaced" : "deleted",
                      is_saved ? "were saved in" : "could not be saved in", strrchr(saved, '/') + 1);
     } else if ((uint64_t)held.st_size != segment->bytes) {
         km_error_set(error, "the open segment %s has %lld bytes instead of %" PRIu64,

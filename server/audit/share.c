@@ -158,13 +158,13 @@ bool km_audit_share_warn(struct km_audit *audit, struct km_error *ret)
     pthread_mutex_lock(&audit->lock);
     if (km_now_ms() < audit->shares.limited_until_ms)
         km_error_set(ret,
-                     "%s is using up its share of the audit log, so its requests are summarized "
-                     "or will be refused; stop it, or raise `audit.quota`",
+                     "%s is using up its share of the audit log, so its requests are summarized or "
+                     "will be refused" KM_REMEDY "stop it, or raise `audit.quota`",
                      audit->shares.limited);
     else
         km_error_set(ret, "recent records fill over 3/8 of the audit log, and from one half on, "
-                          "each identity is limited to a share; raise `audit.quota` or enlarge "
-                          "the disk");
+                          "each identity is limited to a share" KM_REMEDY
+                          "raise `audit.quota` or enlarge the disk");
     pthread_mutex_unlock(&audit->lock);
     return true;
 }

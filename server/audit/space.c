@@ -99,7 +99,7 @@ bool km_audit_has_space(const struct km_audit *audit, enum km_audit_priority pri
     if (audit->free_bytes < needed) {
         km_error_set(error,
                      "this server's disk is almost full: %.1f MiB are free, and the audit log "
-                     "leaves %.1f MiB to Raft; free some space",
+                     "leaves %.1f MiB to Raft" KM_REMEDY "free some space",
                      mib(audit->free_bytes), mib(needed));
         return false;
     }
@@ -107,7 +107,7 @@ bool km_audit_has_space(const struct km_audit *audit, enum km_audit_priority pri
     if (is_application && audit->log->bytes >= audit->stop_bytes) {
         km_error_set(error,
                      "this server's audit log has filled its %.1f MiB of the quota, and the policy "
-                     "says `when_full: stop`; raise `audit.quota`",
+                     "says `when_full: stop`" KM_REMEDY "raise `audit.quota`",
                      mib(audit->stop_bytes));
         return false;
     }
@@ -273,7 +273,7 @@ static bool compress(struct km_audit *audit, struct km_audit_log *log)
         err = km_audit_log_compress(log, &error);
 
     if (err && err != KM_ERR_NOT_FOUND && km_now_ms() >= audit->next_error_ms) {
-        km_log(KM_LOG_ERROR, "audit: cannot compress a segment: %s", error.reason);
+        km_log(KM_LOG_ERROR, "audit: cannot compress a segment: %s", KM_ERROR_TEXT(&error));
         audit->next_error_ms = km_now_ms() + LOG_REPEAT_MS;
     }
 
@@ -347,20 +347,20 @@ static bool describe_shortage(const struct km_audit *audit, const struct km_audi
     uint64_t reserve = audit->reserve_bytes;
 
     if (limit != UINT64_MAX && bytes >= limit / 100 * WARNING_PERCENT) {
-        km_error_set(
-            ret,
-            "the audit log uses %.1f of the %.1f MiB that the quota and the disk allow it, "
-            "and at that limit, %s; raise `audit.quota` or enlarge the disk",
-            mib(bytes), mib(limit),
-            limits->stops_when_full ? "this server stops serving keys"
-                                    : "records are dropped before their retention ends");
+        km_error_set(ret,
+                     "the audit log uses %.1f of the %.1f MiB that the quota and the disk allow "
+                     "it, and at that limit, %s" KM_REMEDY
+                     "raise `audit.quota` or enlarge the disk",
+                     mib(bytes), mib(limit),
+                     limits->stops_when_full ? "this server stops serving keys"
+                                             : "records are dropped before their retention ends");
         return true;
     }
 
     if (audit->free_bytes < reserve + MIN(audit->disk_bytes / 5, DISK_WARNING_MAX)) {
         km_error_set(ret,
-                     "the disk of the audit log has %.1f MiB free, and below %.1f MiB, this "
-                     "server stops serving keys; free some space",
+                     "the disk of the audit log has %.1f MiB free, and below %.1f MiB, this server "
+                     "stops serving keys" KM_REMEDY "free some space",
                      mib(audit->free_bytes), mib(reserve));
         return true;
     }
@@ -374,7 +374,7 @@ static void log_shortage(struct km_audit *audit)
 
     if (km_now_ms() >= audit->next_share_warning_ms && km_audit_share_warn(audit, &error)) {
         audit->next_share_warning_ms = km_now_ms() + LOG_REPEAT_MS;
-        km_log(KM_LOG_WARN, "audit: %s", error.reason);
+        km_log(KM_LOG_WARN, "audit: %s", KM_ERROR_TEXT(&error));
     }
 
     bool is_full = !km_audit_has_space(audit, KM_AUDIT_APPLICATION, &error);
@@ -385,7 +385,7 @@ static void log_shortage(struct km_audit *audit)
 
     audit->next_warning_ms[is_full] = km_now_ms() + LOG_REPEAT_MS;
     km_log(is_full ? KM_LOG_ERROR : KM_LOG_WARN, "audit: %s%s",
-           is_full ? "refusing applications: " : "", error.reason);
+           is_full ? "refusing applications: " : "", KM_ERROR_TEXT(&error));
 }
 
 void km_audit_maintain(struct km_audit *audit, const struct km_audit_limits *limits,
@@ -467,6 +467,7 @@ void km_audit_status(struct km_audit *audit, struct km_audit_status *ret)
         ret->n_warnings++;
     if (damage.utc_ms != 0 && km_utc_ms() < damage.utc_ms + DAMAGE_WARNING_MS)
         km_error_set(&ret->warnings[ret->n_warnings++],
-                     "the audit log was found damaged at %s: %s; run `keymoot audit verify`",
-                     km_utc_format_readable(damage.utc_ms, time), damage.cause.reason);
+                     "the audit log was found damaged at %s: %s" KM_REMEDY
+                     "run `keymoot audit verify`",
+                     km_utc_format_readable(damage.utc_ms, time), KM_ERROR_TEXT(&damage.cause));
 }

@@ -33,7 +33,8 @@ void km_audit_uptime_load(struct km_audit_uptime *uptime, const char *dir)
         uptime->hours = (void *)data;
         uptime->n = len / sizeof(*uptime->hours);
     } else if (err != KM_ERR_NOT_FOUND) {
-        km_log(KM_LOG_WARN, "audit: %s; records may outlast their retention", error.reason);
+        km_log(KM_LOG_WARN, "audit: %s; records may outlast their retention",
+               KM_ERROR_TEXT(&error));
     }
 }
 
@@ -54,7 +55,8 @@ void km_audit_uptime_advance(struct km_audit_uptime *uptime, uint64_t utc_ms)
 
     if (km_file_write(uptime->path, 0600, hours, uptime->n * sizeof(*hours), KM_FILE_REPLACE,
                       &error) != KM_OK)
-        km_log(KM_LOG_WARN, "audit: %s; records may outlast their retention", error.reason);
+        km_log(KM_LOG_WARN, "audit: %s; records may outlast their retention",
+               KM_ERROR_TEXT(&error));
 }
 
 uint64_t km_audit_uptime_cutoff_ms(const struct km_audit_uptime *uptime, uint64_t utc_ms,

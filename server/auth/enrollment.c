@@ -122,9 +122,10 @@ enum km_err km_enrollment_certify(struct km_backend *backend, const struct km_id
     KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
 
     if (identity->role != KM_ROLE_CLIENT)
-        return km_fail(error, KM_ERR_ARG,
-                       "the cluster issues certificates only to clients; administrators and "
-                       "servers get theirs from the offline CA (`keymoot pki issue`)");
+        return km_fail(
+            error, KM_ERR_ARG,
+            "the cluster issues certificates only to clients" KM_REMEDY
+            "administrators and servers get theirs from the offline CA (`keymoot pki issue`)");
 
     KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = decode_key(public_key);
     ERR_clear_error();

@@ -54,9 +54,10 @@ bool km_unwrap_is_malleable(const struct km_mech *mech)
 
 CK_RV km_unwrap_refusal(struct km_error *error)
 {
-    return km_fail_rv(error, CKR_WRAPPED_KEY_INVALID,
-                      "the wrapped key does not decrypt to a key that matches the template; "
-                      "check the unwrapping key, CKA_KEY_TYPE and CKA_VALUE_LEN");
+    return km_fail_rv(
+        error, CKR_WRAPPED_KEY_INVALID,
+        "the wrapped key does not decrypt to a key that matches the template" KM_REMEDY
+        "check the unwrapping key, CKA_KEY_TYPE and CKA_VALUE_LEN");
 }
 
 enum km_backend_result km_software_random(uint8_t *ret, size_t len)

@@ -27,9 +27,8 @@ enum km_hsm_state {
 
 struct km_hsm_status {
     enum km_hsm_state state;
-    bool is_busy;                     /* up, but a key generation blocks all other requests */
-    char reason[KM_ERROR_REASON_MAX]; /* why it is not up, or empty */
-    uint32_t cause_len;               /* of the reason, as in struct km_error */
+    bool is_busy;            /* up, but a key generation blocks all other requests */
+    struct km_error problem; /* why it is not up, or empty */
 
     /* From CK_TOKEN_INFO, without padding. */
     char label[33];

@@ -56,8 +56,8 @@ static CK_RV check_both_keys(const Kmh__Request *request, bool is_for_hsm, struc
     if (request->op == KMH__REQUEST__OP__WRAP && is_sealed_elsewhere(request->object, is_for_hsm))
         return km_fail_rv(
             error, CKR_KEY_NOT_WRAPPABLE,
-            "cannot wrap a key of the HSM under a key of the built-in back end; use a "
-            "wrapping key that is in the HSM, or a public key");
+            "cannot wrap a key of the HSM under a key of the built-in back end" KM_REMEDY
+            "use a wrapping key that is in the HSM, or a public key");
     if (request->op != KMH__REQUEST__OP__WRAP && is_sealed_elsewhere(request->other, is_for_hsm))
         return km_fail_rv(error, CKR_KEY_HANDLE_INVALID,
                           "cannot combine a key of the HSM with a key of the built-in back end");

@@ -270,7 +270,7 @@ static void on_token_created(uv_work_t *work, int status)
     (void)status;
     dev->is_token_work_done = true;
     if (dev->token_err) {
-        fail("cannot create the token", dev->error.reason);
+        fail("cannot create the token", KM_ERROR_TEXT(&dev->error));
         dev->is_failed = true;
         stop(dev);
     } else if (dev->is_stopping || !dev->server) {
@@ -291,7 +291,7 @@ static int serve(struct dev *dev)
 {
     enum km_err err = km_server_conf_read(dev->conf_path, &dev->conf, &dev->error);
     if (err)
-        return fail("configuration", dev->error.reason);
+        return fail("configuration", KM_ERROR_TEXT(&dev->error));
 
     dev->conf.model = "DEV";
     if (km_log_open("keymootd", "stderr", KM_LOG_WARN))
@@ -299,7 +299,7 @@ static int serve(struct dev *dev)
 
     /* A sandbox would keep this process from removing its directory at the end. */
     if (km_server_separate(&dev->conf, false /* is_sandboxed */, &dev->error) != KM_OK)
-        return fail("cannot start", dev->error.reason);
+        return fail("cannot start", KM_ERROR_TEXT(&dev->error));
 
     uv_loop_init(&dev->loop);
     err = km_data_dir_init(&dev->conf, false /* join */, &(bool){false} /* ret_is_repeat */,
@@ -318,7 +318,7 @@ static int serve(struct dev *dev)
     uv_loop_close(&dev->loop);
     km_server_conf_fini(&dev->conf);
     if (err)
-        return fail("cannot start", dev->error.reason);
+        return fail("cannot start", KM_ERROR_TEXT(&dev->error));
 
     return dev->is_failed ? EXIT_FAILURE : EXIT_SUCCESS;
 }
@@ -335,12 +335,13 @@ int km_dev_run(const struct km_dev_options *options)
     if (make_dir(&dev, options->dir))
         return EXIT_FAILURE;
 
-    int code = create_files(&dev) == KM_OK ? serve(&dev) : fail("setup failed", dev.error.reason);
+    int code =
+        create_files(&dev) == KM_OK ? serve(&dev) : fail("setup failed", KM_ERROR_TEXT(&dev.error));
 
     km_wipe(dev.pin, sizeof(dev.pin));
     km_wipe(dev.so_pin, sizeof(dev.so_pin));
 
     if (km_directory_remove(dev.dir, &dev.error) != KM_OK)
-        fail("cleanup failed", dev.error.reason);
+        fail("cleanup failed", KM_ERROR_TEXT(&dev.error));
     return code;
 }

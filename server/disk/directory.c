@@ -39,8 +39,8 @@ enum km_err km_disk_directory_open_unlocked(const char *dir, int *ret_fd, struct
     int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0 && (errno == ENOENT || errno == ENOTDIR))
         return km_fail(error, KM_ERR_NOT_FOUND,
-                       "%s: %s; check that its file system is mounted; " NO_DATA_ADVICE, dir,
-                       strerror(errno));
+                       "%s: %s" KM_REMEDY "check that its file system is mounted; " NO_DATA_ADVICE,
+                       dir, strerror(errno));
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, "%s: %s", dir, strerror(errno));
 
@@ -152,10 +152,11 @@ enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_id
     KM_CLEANUP(km_closep) int fd = openat(dir_fd, KM_DISK_IDENTITY_FILE, O_RDONLY | O_CLOEXEC);
 
     if (fd < 0 && errno == ENOENT)
-        return km_fail(error, KM_ERR_NOT_FOUND,
-                       "%s: no identity file: this is not a data directory, or the file was "
-                       "lost; " NO_DATA_ADVICE,
-                       dir);
+        return km_fail(
+            error, KM_ERR_NOT_FOUND,
+            "%s: no identity file: this is not a data directory, or the file was lost" KM_REMEDY
+                NO_DATA_ADVICE,
+            dir);
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, KM_DISK_IDENTITY_FILE ": %s", strerror(errno));
 
@@ -173,8 +174,8 @@ enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_id
 
     if (sscanf(text, FIRST_LINE " %d", &version) == 1 && version > FORMAT_VERSION)
         return km_fail(error, KM_ERR_VERSION,
-                       KM_DISK_IDENTITY_FILE
-                       ": format %d was written by a newer keymoot; install that release",
+                       KM_DISK_IDENTITY_FILE ": format %d was written by a newer keymoot" KM_REMEDY
+                                             "install that release",
                        version);
 
     int fields = sscanf(
@@ -193,8 +194,8 @@ enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_id
     if (fields != 6 || !km_hex_decode(instance, identity.instance, KM_DISK_INSTANCE_LEN) ||
         format_identity(&identity, expected) != (size_t)n || memcmp(text, expected, (size_t)n) != 0)
         return km_fail(error, KM_ERR_CORRUPT,
-                       KM_DISK_IDENTITY_FILE
-                       ": the file is damaged; rebuild this server under a new id");
+                       KM_DISK_IDENTITY_FILE ": the file is damaged" KM_REMEDY
+                                             "rebuild this server under a new id");
 
     *ret = identity;
     return KM_OK;

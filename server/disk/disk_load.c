@@ -79,7 +79,7 @@ static enum km_err fail_in_database(const struct km_sql *sql, enum km_err err,
 {
     struct km_error cause = sql->error;
 
-    km_error_set(&cause, "raft.db: %s", cause.reason);
+    km_error_amend(&cause, "raft.db: %s", cause.cause);
     return km_fail_from(error, err, &cause);
 }
 
@@ -92,19 +92,21 @@ static enum km_err load_snapshot(struct km_sql *sql, uint64_t id, struct raft_sn
 
     enum km_err err = km_sql_get_snapshot(sql, id, &row);
     if (err == KM_ERR_NOT_FOUND)
-        return km_fail(error, KM_ERR_CORRUPT,
-                       "raft.db: the snapshot's row is missing: the snapshot is damaged; " REBUILD);
+        return km_fail(
+            error, KM_ERR_CORRUPT,
+            "raft.db: the snapshot's row is missing: the snapshot is damaged" KM_REMEDY REBUILD);
     if (err)
         return fail_in_database(sql, err, error);
 
     err = km_disk_snapshot_new(&row, &snapshot);
     if (err == KM_ERR_CORRUPT)
-        return km_fail(error, err, "raft.db: cannot decode the snapshot's configuration; " REBUILD);
+        return km_fail(error, err,
+                       "raft.db: cannot decode the snapshot's configuration" KM_REMEDY REBUILD);
     if (err)
         return km_fail(error, err, "raft.db: snapshot of %llu bytes: out of memory", (ull)row.len);
     if (row.n_chunks != (row.len + KM_SQL_CHUNK_LEN - 1) / KM_SQL_CHUNK_LEN)
         return km_fail(error, KM_ERR_CORRUPT,
-                       "raft.db: the snapshot of %llu bytes has %llu chunks; " REBUILD,
+                       "raft.db: the snapshot of %llu bytes has %llu chunks" KM_REMEDY REBUILD,
                        (ull)row.len, (ull)row.n_chunks);
 
     for (uint64_t n = 0; n < row.n_chunks; n++) {
@@ -118,7 +120,8 @@ static enum km_err load_snapshot(struct km_sql *sql, uint64_t id, struct raft_sn
     }
 
     if (crc != row.data_crc)
-        return km_fail(error, KM_ERR_CORRUPT, "raft.db: the snapshot's checksum differs; " REBUILD);
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "raft.db: the snapshot's checksum differs" KM_REMEDY REBUILD);
 
     *ret = KM_TAKE(snapshot);
     return KM_OK;
@@ -144,12 +147,12 @@ static enum km_err take_entry(void *arg, uint64_t index, uint64_t term, int type
     uint64_t expected = state->start_index + state->n_entries;
     if (index != expected || state->n_entries == entry_loader->capacity)
         return km_fail(error, KM_ERR_CORRUPT,
-                       "raft.db: entry %llu is missing: the log is damaged; " REBUILD,
+                       "raft.db: entry %llu is missing: the log is damaged" KM_REMEDY REBUILD,
                        (ull)expected);
     if (term < entry_loader->term || term > state->term)
         return km_fail(error, KM_ERR_CORRUPT,
                        "raft.db: entry %llu has term %llu, but the previous entry has term %llu "
-                       "and the current term is %llu; " REBUILD,
+                       "and the current term is %llu" KM_REMEDY REBUILD,
                        (ull)index, (ull)term, (ull)entry_loader->term, (ull)state->term);
 
     struct raft_entry entry = {.term = term, .type = (unsigned short)type, .buf = {.len = len}};
@@ -167,7 +170,7 @@ static enum km_err take_entry(void *arg, uint64_t index, uint64_t term, int type
         if (raft_configuration_decode(&entry.buf, &configuration) != 0) {
             raft_free(entry.buf.base);
             return km_fail(error, KM_ERR_CORRUPT,
-                           "raft.db: entry %llu: cannot decode its configuration; " REBUILD,
+                           "raft.db: entry %llu: cannot decode its configuration" KM_REMEDY REBUILD,
                            (ull)index);
         }
     }
@@ -211,36 +214,40 @@ static enum km_err check_consistency(const struct km_disk_state *state, struct k
 
     if (first == 0 || first > index + 1)
         return km_fail(error, KM_ERR_CORRUPT,
-                       "raft.db: entry %llu is missing: the log begins at %llu; " REBUILD,
+                       "raft.db: entry %llu is missing: the log begins at %llu" KM_REMEDY REBUILD,
                        (ull)index + 1, (ull)first);
     if (last < index)
         return km_fail(error, KM_ERR_CORRUPT,
                        "raft.db: entry %llu is missing: the log ends before the snapshot at index "
-                       "%llu; " REBUILD,
+                       "%llu" KM_REMEDY REBUILD,
                        (ull)last + 1, (ull)index);
     if (term > state->term ||
         (snapshot && (index == 0 || term == 0 || snapshot->configuration_index > index)))
         return km_fail(
             error, KM_ERR_CORRUPT,
-            "raft.db: invalid snapshot (index %llu, term %llu, current term %llu); " REBUILD,
+            "raft.db: invalid snapshot (index %llu, term %llu, current term %llu)" KM_REMEDY
+                REBUILD,
             (ull)index, (ull)term, (ull)state->term);
     if (!snapshot && state->n_entries > 0 && state->entries[0].type != RAFT_CHANGE)
-        return km_fail(error, KM_ERR_CORRUPT, "raft.db: entry 1 is not a configuration; " REBUILD);
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "raft.db: entry 1 is not a configuration" KM_REMEDY REBUILD);
 
     assert(index < first || state->entries); /* first <= index <= last */
     if (snapshot && index >= first && state->entries[index - first].term != term)
-        return km_fail(error, KM_ERR_CORRUPT,
-                       "raft.db: entry %llu has term %llu, but the snapshot says %llu; " REBUILD,
-                       (ull)index, (ull)state->entries[index - first].term, (ull)term);
+        return km_fail(
+            error, KM_ERR_CORRUPT,
+            "raft.db: entry %llu has term %llu, but the snapshot says %llu" KM_REMEDY REBUILD,
+            (ull)index, (ull)state->entries[index - first].term, (ull)term);
 
     if (snapshot && index + 1 == first && state->n_entries > 0 && state->entries[0].term < term)
         return km_fail(
             error, KM_ERR_CORRUPT,
-            "raft.db: entry %llu has term %llu, but the snapshot before it has term %llu; " REBUILD,
+            "raft.db: entry %llu has term %llu, but the snapshot before it has term %llu" KM_REMEDY
+                REBUILD,
             (ull)first, (ull)state->entries[0].term, (ull)term);
     if (state->term == 0 && (state->n_entries > 0 || state->voted_for != 0))
         return km_fail(error, KM_ERR_CORRUPT,
-                       "raft.db: there are entries or a vote, but no term; " REBUILD);
+                       "raft.db: there are entries or a vote, but no term" KM_REMEDY REBUILD);
 
     return KM_OK;
 }
@@ -259,7 +266,7 @@ static enum km_err check_watermark(const struct km_disk_state *state,
         return km_fail(
             error, KM_ERR_CORRUPT,
             "raft.db: the log ends at entry %llu, but %s says %llu: " KM_WATERMARK_DATA_LOST
-            "; " REBUILD,
+                KM_REMEDY REBUILD,
             (ull)last, km_watermark_name(watermark), (ull)index);
     if (index == 0)
         return KM_OK;
@@ -270,8 +277,8 @@ static enum km_err check_watermark(const struct km_disk_state *state,
     if (found != term)
         return km_fail(
             error, KM_ERR_CORRUPT,
-            "raft.db: entry %llu has term %llu, but %s says %llu: " KM_WATERMARK_DATA_LOST
-            "; " REBUILD,
+            "raft.db: entry %llu has term %llu, but %s says %llu: " KM_WATERMARK_DATA_LOST KM_REMEDY
+                REBUILD,
             (ull)index, (ull)found, km_watermark_name(watermark), (ull)term);
 
     return KM_OK;

@@ -37,8 +37,9 @@ static enum km_err expect_empty(int dir_fd, const char *dir, struct km_error *er
         if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0 &&
             strcmp(entry->d_name, "lost+found") != 0)
             return km_fail(error, KM_ERR_EXISTS,
-                           "%s: not empty (contains %s); choose an empty or new directory", dir,
-                           entry->d_name);
+                           "%s: not empty (contains %s)" KM_REMEDY
+                           "choose an empty or new directory",
+                           dir, entry->d_name);
 
     return KM_OK;
 }

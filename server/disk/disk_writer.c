@@ -40,8 +40,8 @@ _Noreturn void km_disk_stop_process(const char *dir, const char *what, const cha
 /* These two terminate the process if a database or watermark operation failed. */
 static void check_database(struct km_disk_writer *writer, enum km_err err)
 {
-    if (err == KM_ERR_IO || (err == KM_ERR_CORRUPT && writer->sql.error.reason[0] != 0))
-        km_disk_stop_process(writer->dir, KM_DISK_DATABASE_FILE, writer->sql.error.reason);
+    if (err == KM_ERR_IO || (err == KM_ERR_CORRUPT && writer->sql.error.cause[0] != 0))
+        km_disk_stop_process(writer->dir, KM_DISK_DATABASE_FILE, KM_ERROR_TEXT(&writer->sql.error));
     if (err)
         km_disk_stop_process(writer->dir, KM_DISK_DATABASE_FILE,
                              err == KM_ERR_NOT_FOUND ? "a row is missing" : km_err_text(err));
@@ -75,11 +75,10 @@ static enum km_err open_watermark(struct km_disk_writer *writer, const char *wat
 
     snprintf(copy, sizeof(copy), "%s/" KM_WATERMARK_FILE, watermark_dir);
     if (km_file_exists(copy))
-        return km_fail(
-            error, KM_ERR_IO,
-            "cannot open %s, which would reveal a rollback to older data: %s; give it and "
-            "its directory to the server's user",
-            copy, cause);
+        return km_fail(error, KM_ERR_IO,
+                       "cannot open %s, which would reveal a rollback to older data: %s" KM_REMEDY
+                       "give it and its directory to the server's user",
+                       copy, cause);
 
     km_log(KM_LOG_WARN,
            "watermark_dir: %s: %s; without it, only the other servers can detect that the data "
@@ -115,11 +114,12 @@ static enum km_err open_writer(const char *dir, const char *watermark_dir, const
             dir, (unsigned long long)identity.server_id, identity.name, identity.cluster,
             (unsigned long long)server_id, name, cluster);
     if (faccessat(writer->dir_fd, KM_DISK_DATABASE_FILE, F_OK, 0) != 0)
-        return km_fail(error, errno == ENOENT ? KM_ERR_CORRUPT : KM_ERR_IO,
-                       KM_DISK_DATABASE_FILE
-                       ": %s, but the directory was initialized: votes and entries "
-                       "are lost; rebuild this server under a new id",
-                       errno == ENOENT ? "file missing" : strerror(errno));
+        return km_fail(
+            error, errno == ENOENT ? KM_ERR_CORRUPT : KM_ERR_IO,
+            KM_DISK_DATABASE_FILE
+            ": %s, but the directory was initialized: votes and entries are lost" KM_REMEDY
+            "rebuild this server under a new id",
+            errno == ENOENT ? "file missing" : strerror(errno));
 
     KM_TRY(open_watermark(writer, watermark_dir, access, error));
     if (access == ACCESS_READ_WITHOUT_DATABASE)

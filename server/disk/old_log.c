@@ -71,7 +71,7 @@ void km_old_log_remove(const char *data_dir)
 
     if (err)
         km_log(KM_LOG_ERROR, "%s; remove it by hand, because destroyed keys are not erased from it",
-               error.reason);
+               KM_ERROR_TEXT(&error));
     else if (km_file_exists(old_log))
         km_log(KM_LOG_WARN,
                "%s is kept because it may hold keys that the current log lacks; destroyed keys are "

@@ -211,9 +211,10 @@ static enum km_err connect_to(struct km_sql *sql, const char *dir, int flags)
 
     /* SQLite itself would report this only at the first write. */
     if (sqlite3_db_readonly(sql->db, "main") == 1)
-        return km_fail(&sql->error, KM_ERR_CORRUPT,
-                       "cannot be written: check its owner and permissions; if they are correct, "
-                       "its header is damaged: rebuild this server under a new id");
+        return km_fail(
+            &sql->error, KM_ERR_CORRUPT,
+            "cannot be written: check its owner and permissions" KM_REMEDY
+            "if they are correct, its header is damaged: rebuild this server under a new id");
 
     /* The hook replaces SQLite's automatic checkpoints, which discard their errors. */
     sqlite3_wal_hook(sql->db, on_wal_commit, sql);
@@ -302,7 +303,8 @@ enum km_err km_sql_create(const char *dir, const struct km_sql_meta *meta, struc
 
     enum km_err err = create(&sql, dir, meta);
     if (err)
-        km_error_set(error, KM_DISK_DATABASE_FILE ": cannot create it: %s", sql.error.reason);
+        km_error_set(error, KM_DISK_DATABASE_FILE ": cannot create it: %s",
+                     KM_ERROR_TEXT(&sql.error));
 
     km_sql_close(&sql);
     return err;
@@ -336,16 +338,17 @@ static enum km_err verify(struct km_sql *sql, const uint8_t instance[KM_DISK_INS
 
     if (format > KM_SQL_FORMAT && format <= FORMAT_PLAUSIBLE_MAX)
         return km_fail(&sql->error, KM_ERR_VERSION,
-                       "format %llu was written by a newer keymoot; install that release",
+                       "format %llu was written by a newer keymoot" KM_REMEDY
+                       "install that release",
                        (unsigned long long)format);
     if (!is_same)
         return km_fail(&sql->error, KM_ERR_CORRUPT,
-                       "belongs to another data directory than the identity file; put this "
-                       "server's own files back, or rebuild it under a new id");
+                       "belongs to another data directory than the identity file" KM_REMEDY
+                       "put this server's own files back, or rebuild it under a new id");
     if (!is_intact || format != KM_SQL_FORMAT)
         return km_fail(&sql->error, KM_ERR_CORRUPT,
-                       "meta row: checksum differs: term and vote are damaged; rebuild this "
-                       "server under a new id");
+                       "meta row: checksum differs: term and vote are damaged" KM_REMEDY
+                       "rebuild this server under a new id");
 
     *ret = meta;
     return KM_OK;
@@ -364,9 +367,10 @@ enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_DISK_INSTANCE
     if (err) {
         /* SQLite's own messages lack a remedy, so add one. */
         if (err == KM_ERR_CORRUPT && !km_error_remedy(&ret->error))
-            km_error_set(&ret->error, "%s: the file is damaged; rebuild this server under a new id",
-                         ret->error.reason);
-        km_error_set(&ret->error, KM_DISK_DATABASE_FILE ": %s", ret->error.reason);
+            km_error_amend(&ret->error,
+                           "%s: the file is damaged" KM_REMEDY "rebuild this server under a new id",
+                           ret->error.cause);
+        km_error_amend(&ret->error, KM_DISK_DATABASE_FILE ": %s", ret->error.cause);
         km_fail_from(error, err, &ret->error);
         km_sql_close(ret);
     }
@@ -458,8 +462,8 @@ enum km_err km_sql_each_entry(struct km_sql *sql, uint64_t first, km_sql_entry_f
         if (!columns_are(stmt, "iiibi") ||
             column_u64(stmt, 4) != entry_crc(sql, index, term, type, data, len))
             return km_fail(&sql->error, KM_ERR_CORRUPT,
-                           "entry %llu: checksum differs: the log is damaged; rebuild this server "
-                           "under a new id",
+                           "entry %llu: checksum differs: the log is damaged" KM_REMEDY
+                           "rebuild this server under a new id",
                            (unsigned long long)index);
         if (type != RAFT_COMMAND && type != RAFT_BARRIER && type != RAFT_CHANGE)
             return km_fail(&sql->error, KM_ERR_CORRUPT, "entry %llu: unknown type %llu",
@@ -518,8 +522,8 @@ enum km_err km_sql_get_chunk(struct km_sql *sql, uint64_t snapshot, uint64_t n, 
     enum km_err err = next_row(sql, stmt);
     if (err == KM_ERR_NOT_FOUND)
         return km_fail(&sql->error, KM_ERR_CORRUPT,
-                       "snapshot chunk %llu is missing: the snapshot is damaged; rebuild this "
-                       "server under a new id",
+                       "snapshot chunk %llu is missing: the snapshot is damaged" KM_REMEDY
+                       "rebuild this server under a new id",
                        (unsigned long long)n);
     if (err)
         return err;
@@ -529,8 +533,8 @@ enum km_err km_sql_get_chunk(struct km_sql *sql, uint64_t snapshot, uint64_t n, 
     if (!columns_are(stmt, "bi") || found != len ||
         column_u64(stmt, 1) != chunk_crc(sql, CHUNK_ID(snapshot, n), data, found))
         return km_fail(&sql->error, KM_ERR_CORRUPT,
-                       "snapshot chunk %llu: checksum differs: the snapshot is damaged; rebuild "
-                       "this server under a new id",
+                       "snapshot chunk %llu: checksum differs: the snapshot is damaged" KM_REMEDY
+                       "rebuild this server under a new id",
                        (unsigned long long)n);
 
     memcpy(ret, data, len);
@@ -574,8 +578,8 @@ enum km_err km_sql_get_snapshot(struct km_sql *sql, uint64_t id, struct km_sql_s
     if (!columns_are(stmt, "iiibiiii") || column_u64(stmt, 6) > UINT32_MAX ||
         column_u64(stmt, 7) != snapshot_crc(sql, &snapshot))
         return km_fail(&sql->error, KM_ERR_CORRUPT,
-                       "snapshot row: checksum differs: the snapshot is damaged; rebuild this "
-                       "server under a new id");
+                       "snapshot row: checksum differs: the snapshot is damaged" KM_REMEDY
+                       "rebuild this server under a new id");
 
     void *copy = raft_malloc(snapshot.configuration.len + 1);
     if (!copy)

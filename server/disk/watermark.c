@@ -162,8 +162,8 @@ enum km_err km_watermark_open(int dir_fd, const char *copy_dir, bool creates_cop
 
     if (fd < 0 && errno == ENOENT)
         return km_fail(error, KM_ERR_CORRUPT,
-                       "mark: file missing: votes and entries may be missing too; rebuild "
-                       "this server under a new id");
+                       "mark: file missing: votes and entries may be missing too" KM_REMEDY
+                       "rebuild this server under a new id");
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, "mark: %s", strerror(errno));
 
@@ -171,12 +171,12 @@ enum km_err km_watermark_open(int dir_fd, const char *copy_dir, bool creates_cop
         return km_fail(error, KM_ERR_IO, "mark: cannot read: %s", strerror(errno));
     if (slots.has_newer_format)
         return km_fail(error, KM_ERR_VERSION,
-                       "mark: the watermark file was written by a newer keymoot; install that "
-                       "release");
+                       "mark: the watermark file was written by a newer keymoot" KM_REMEDY
+                       "install that release");
     if (slots.n_readable == 0)
         return km_fail(error, KM_ERR_CORRUPT,
-                       "mark: checksum differs in both slots: the file is damaged; rebuild "
-                       "this server under a new id");
+                       "mark: checksum differs in both slots: the file is damaged" KM_REMEDY
+                       "rebuild this server under a new id");
 
     *ret = (struct km_watermark){
         .fd = fd,
@@ -247,18 +247,19 @@ enum km_err km_watermark_check_vote(const struct km_watermark *watermark,
             error, KM_ERR_CORRUPT,
             "mark: belongs to another data directory than raft.db and the identity file");
     if (term < state->term)
-        return km_fail(error, KM_ERR_CORRUPT,
-                       "raft.db: the term is %llu, but %s says %llu: " KM_WATERMARK_DATA_LOST
-                       "; rebuild this server under a new id",
-                       (unsigned long long)term, km_watermark_name(watermark),
-                       (unsigned long long)state->term);
-    if (term == state->term && state->vote != 0 && vote != state->vote)
         return km_fail(
             error, KM_ERR_CORRUPT,
-            "raft.db: the vote of term %llu is %llu, but %s says %llu: " KM_WATERMARK_DATA_LOST
-            "; rebuild this server under a new id",
-            (unsigned long long)term, (unsigned long long)vote, km_watermark_name(watermark),
-            (unsigned long long)state->vote);
+            "raft.db: the term is %llu, but %s says %llu: " KM_WATERMARK_DATA_LOST KM_REMEDY
+            "rebuild this server under a new id",
+            (unsigned long long)term, km_watermark_name(watermark),
+            (unsigned long long)state->term);
+    if (term == state->term && state->vote != 0 && vote != state->vote)
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "raft.db: the vote of term %llu is %llu, but %s says "
+                       "%llu: " KM_WATERMARK_DATA_LOST KM_REMEDY
+                       "rebuild this server under a new id",
+                       (unsigned long long)term, (unsigned long long)vote,
+                       km_watermark_name(watermark), (unsigned long long)state->vote);
 
     return KM_OK;
 }

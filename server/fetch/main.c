@@ -116,7 +116,7 @@ static int run(const char *system_cas)
 
     if (download(curl, request, system_cas, &body, &error) == KM_OK)
         reply.body = km_bytes(body.data, body.len);
-    reply.failure = error.reason;
+    reply.failure = km_error_flatten(&error);
     return km_ipc_send(&channel, &reply.base) == KM_OK ? EXIT_SUCCESS : EXIT_FAILURE;
 }
 

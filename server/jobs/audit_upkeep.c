@@ -184,8 +184,8 @@ static enum result copy_logs(struct round *round)
 
     enum result result = copy_log(round, round->env->server_id, round->head);
     if (result == RESULT_CURRENT && round->head > 0 && round->copied.sequence > round->head) {
-        km_error_set(&round->error, "its copy has records that this server's log lacks; run "
-                                    "`keymoot audit verify`");
+        km_error_set(&round->error, "its copy has records that this server's log lacks" KM_REMEDY
+                                    "run `keymoot audit verify`");
         return RESULT_FAILED;
     }
 
@@ -240,7 +240,7 @@ static void log_result(struct km_copy_holder *holder, const struct round *round,
         holder->failing_since_ms = km_now_ms();
     } else if (!holder->has_warned && km_now_ms() > holder->failing_since_ms + WARN_AFTER_MS) {
         km_log(KM_LOG_WARN, "audit: cannot copy the log to %s: %s", round->member->name,
-               round->error.reason);
+               KM_ERROR_TEXT(&round->error));
         holder->has_warned = true;
     }
 }

@@ -198,6 +198,6 @@ unsigned km_job_check_restart(void *arg)
         err = KM_ERR_CONF;
 
     if (!state->is_stopping)
-        km_service_set_restart_problem(env->service, problem.reason);
+        km_service_set_restart_problem(env->service, KM_ERROR_TEXT(&problem));
     return err ? RESTART_RECHECK_MS : RESTART_CHECK_MS;
 }

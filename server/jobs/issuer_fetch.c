@@ -66,13 +66,13 @@ static void forget_removed(struct km_issuer_fetch *job, const struct km_policy *
 static void save(struct km_issuer_fetch *job)
 {
     KM_CLEANUP(km_freep) char *text = json_dumps(job->saved, JSON_SORT_KEYS);
-    struct km_error error = {.reason = "out of memory"};
+    struct km_error error = {.cause = "out of memory"};
     char path[PATH_MAX];
 
     job->must_save = !text || km_file_write(saved_path(job, path), 0600, text, strlen(text),
                                             KM_FILE_REPLACE, &error) != KM_OK;
     if (job->must_save)
-        KM_LOG_LIMITED(KM_LOG_WARN, "cannot save the issuers' keys: %s", error.reason);
+        KM_LOG_LIMITED(KM_LOG_WARN, "cannot save the issuers' keys: %s", KM_ERROR_TEXT(&error));
 }
 
 static void fall_back(struct km_issuer_fetch *job, const char *id)
@@ -89,8 +89,9 @@ static void record_failure(struct km_issuer_fetch *job, const char *id, const ch
                            const struct km_error *error)
 {
     fall_back(job, id);
-    if (km_issuer_keys_end_fetch(job->env->service->issuer_keys, id, NULL, error->reason) == 1)
-        km_log(KM_LOG_WARN, "cannot fetch the keys of issuer %s: %s", issuer, error->reason);
+    if (km_issuer_keys_end_fetch(job->env->service->issuer_keys, id, NULL, KM_ERROR_TEXT(error)) ==
+        1)
+        km_log(KM_LOG_WARN, "cannot fetch the keys of issuer %s: %s", issuer, KM_ERROR_TEXT(error));
 }
 
 static void record_keys(struct km_issuer_fetch *job, const struct km_running_fetch *running,
@@ -135,7 +136,7 @@ static void start(struct km_issuer_fetch *job, const struct km_jwt_issuer *issue
 {
     const struct km_key_source *source = &issuer->source;
     KM_CLEANUP(km_freep) struct km_running_fetch *running = calloc(1, sizeof(*running));
-    struct km_error error = {.reason = "out of memory"};
+    struct km_error error = {.cause = "out of memory"};
 
     if (!running || km_fetch_start(source->url, source->ca, &running->fetch, &error) != KM_OK) {
         record_failure(job, source->id, issuer->name, &error);

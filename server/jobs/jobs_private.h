@@ -155,9 +155,9 @@ unsigned km_job_rotate_keys(void *arg);
 
 struct km_keyset_rotation {
     const struct km_job_env *env;
-    atomic_bool is_stopping;           /* another thread sets it to end a long rewrap */
-    struct km_keyset_report report;    /* as last published */
-    char problem[KM_ERROR_REASON_MAX]; /* as last logged */
+    atomic_bool is_stopping;          /* another thread sets it to end a long rewrap */
+    struct km_keyset_report report;   /* as last published */
+    char problem[KM_ERROR_CAUSE_MAX]; /* as last logged */
 };
 
 /* On a server with an HSM, adds key sets to the log, rewraps records under the current set, and

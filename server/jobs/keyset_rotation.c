@@ -94,13 +94,13 @@ static enum km_rewrap_step rewrap(void *arg, const Kml__Object *old, Kml__Metada
         return KM_REWRAP_STOP;
     if (result == KM_BE_BAD_RECORD || result == KM_BE_REFUSED) {
         KM_LOG_LIMITED(KM_LOG_ERROR, "cannot rewrap a key, which stays under key set %u: %s",
-                       km_hsm_set_of(old), error.reason);
+                       km_hsm_set_of(old), KM_ERROR_TEXT(&error));
         return KM_REWRAP_SKIP;
     }
 
     if (result != KM_BE_OK || !works_on_peers(rotation, ret, &error)) {
         km_log(KM_LOG_WARN, "cannot rewrap keys under key set %u now: %s", round->set,
-               error.reason);
+               KM_ERROR_TEXT(&error));
         return KM_REWRAP_STOP;
     }
 
@@ -196,8 +196,8 @@ static void find_warning(const struct km_keyset_list *in_hsm, const struct km_ke
             if (km_keyset_conflicts(set, km_keyset_list_find(&peers->list[j].sets, set->number)))
                 km_error_set(
                     warning,
-                    "key set %u is not used, because it differs from that of server %s; on "
-                    "one of the two, run `keymoot hsm discard`, then `keymoot hsm join`",
+                    "key set %u is not used, because it differs from that of server %s" KM_REMEDY
+                    "on one of the two, run `keymoot hsm discard`, then `keymoot hsm join`",
                     set->number, peers->list[j].server);
     }
 
@@ -206,8 +206,8 @@ static void find_warning(const struct km_keyset_list *in_hsm, const struct km_ke
 
         if ((set->number == current || set->records > 0) && !km_keyset_list_has(in_hsm, set))
             km_error_set(warning,
-                         "this HSM lacks key set %u and cannot use the keys under it; run `keymoot "
-                         "hsm join` with a sponsor that has it",
+                         "this HSM lacks key set %u and cannot use the keys under it" KM_REMEDY
+                         "run `keymoot hsm join` with a sponsor that has it",
                          set->number);
     }
 }
@@ -285,7 +285,7 @@ static unsigned advance_rotation(struct km_keyset_rotation *rotation,
         return 0;
 
     find_warning(in_hsm, &in_log, peers, &warning);
-    set_problem(rotation, warning.reason, false /* is_refused */);
+    set_problem(rotation, KM_ERROR_TEXT(&warning), false /* is_refused */);
 
     const struct km_keyset_info *set = km_keyset_list_find(&in_log, current);
     if (rotation->report.n_records_left > 0 && km_keyset_list_has(in_hsm, set) &&
@@ -314,7 +314,7 @@ unsigned km_job_rotate_keysets(void *arg)
     }
 
     if (status.state == KM_HSM_REFUSED)
-        set_problem(rotation, status.reason, true /* is_refused */);
+        set_problem(rotation, KM_ERROR_TEXT(&status.problem), true /* is_refused */);
 
     KM_CLEANUP(km_freep)
     struct km_peer_hsms *peers = km_peer_check_keysets(rotation->env->service->peer_checker);

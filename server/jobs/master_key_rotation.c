@@ -79,19 +79,19 @@ static void log_fault(const struct km_job_env *env, struct km_master_key_rotatio
     uint8_t check[KM_MASTER_CHECK_LEN];
     char text[CHECK_TEXT_SIZE];
 
-    if (strcmp(fault->reason, rotation->logged_fault.reason) == 0)
+    if (strcmp(KM_ERROR_TEXT(fault), KM_ERROR_TEXT(&rotation->logged_fault)) == 0)
         return;
 
     rotation->logged_fault = *fault;
 
-    if (fault->reason[0] == '\0') {
+    if (fault->cause[0] == '\0') {
         km_log(KM_LOG_WARN, "this server now has the cluster's master key and serves requests");
         return;
     }
 
     km_master_keys_own_check(env->service->master_keys, check);
     km_log(KM_LOG_ERROR, "not serving: %s (check value here: %s; see `keymoot master-key status`)",
-           fault->reason, km_hex_encode(check, sizeof(check), text, sizeof(text)));
+           KM_ERROR_TEXT(fault), km_hex_encode(check, sizeof(check), text, sizeof(text)));
 }
 
 static void log_missing_file(const struct km_job_env *env, struct km_master_key_rotation *rotation)
@@ -100,7 +100,7 @@ static void log_missing_file(const struct km_job_env *env, struct km_master_key_
     bool is_only_in_memory = km_master_keys_is_only_in_memory(env->service->master_keys, &problem);
 
     if (is_only_in_memory && !rotation->was_only_in_memory)
-        km_log(KM_LOG_ERROR, "%s", problem.reason);
+        km_log(KM_LOG_ERROR, "%s", KM_ERROR_TEXT(&problem));
     rotation->was_only_in_memory = is_only_in_memory;
 }
 
@@ -125,8 +125,8 @@ static bool has_unreadable_file(const struct km_job_env *env)
     struct km_key_file files[KM_KEY_FILES];
 
     km_master_keys_files(env->service->master_keys, files);
-    return files[KM_KEY_FILE_CURRENT].error.reason[0] != '\0' ||
-           files[KM_KEY_FILE_NEXT].error.reason[0] != '\0';
+    return files[KM_KEY_FILE_CURRENT].error.cause[0] != '\0' ||
+           files[KM_KEY_FILE_NEXT].error.cause[0] != '\0';
 }
 
 /* --- resealing --- */

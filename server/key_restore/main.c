@@ -72,10 +72,10 @@ static enum km_err read_master_keys(struct job *job, const Kmw__BackupHeader *he
     char source[PATH_MAX + 8];
 
     if (!job->options.master_key && !header->has_master_key)
-        return KM_LOG_FAILURE(
-            KM_ERR_NOT_FOUND,
-            "%s does not include its master key; name that file with --master-key",
-            job->options.from);
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
+                              "%s does not include its master key" KM_REMEDY
+                              "name that file with --master-key",
+                              job->options.from);
 
     bool is_passphrase =
         strncmp(job->options.reseal, "passphrase-file:", strlen("passphrase-file:")) == 0;
@@ -83,7 +83,7 @@ static enum km_err read_master_keys(struct job *job, const Kmw__BackupHeader *he
     snprintf(source, sizeof(source), "%s%s", is_passphrase ? "" : "file:", job->options.reseal);
     cli_prepare_key_file(strchr(source, ':') + 1, job->options.server_config);
     if (km_master_key_read(source, header->cluster, &key, &error) != KM_OK) {
-        km_error_set(&error, "--reseal: %s", error.reason);
+        km_error_amend(&error, "--reseal: %s", error.cause);
         return KM_LOG_REASON(KM_ERR_IO, &error);
     }
 
@@ -353,8 +353,9 @@ static enum km_err select_objects(struct job *job, const struct km_backup_payloa
     km_store_free(KM_TAKE(job->store));
 
     if (err)
-        return KM_LOG_FAILURE(err, "cannot open the objects in %s: %s; run `keymoot backup verify`",
-                              job->options.from, km_err_text(err));
+        return KM_LOG_FAILURE(
+            err, "cannot open the objects in %s: %s" KM_REMEDY "run `keymoot backup verify`",
+            job->options.from, km_err_text(err));
 
     if (job->n > 0)
         sort_objects(job);
@@ -640,8 +641,8 @@ static enum cli_exit restore_missing(struct job *job)
         return check;
 
     print_missing(job);
-    if (cli_options.confirm.dry_run && job->warning.reason[0] != '\0')
-        km_log(KM_LOG_WARN, "%s", job->warning.reason);
+    if (cli_options.confirm.dry_run && job->warning.cause[0] != '\0')
+        km_log(KM_LOG_WARN, "%s", KM_ERROR_TEXT(&job->warning));
 
     enum cli_exit code = cli_confirm("Restore these objects?");
     if (code == CLI_PROCEED)
@@ -677,13 +678,14 @@ static enum cli_exit run(struct job *job)
     KM_TRY(cli_disable_core_dumps());
     job->token = cluster_require_token(cluster_connect(), cli_options.token);
     if (!cluster_has_role(cluster_connect(), KM_ROLE_OFFICER))
-        return KM_LOG_FAILURE(CLI_DENIED, "restoring a key needs the role officer; check --config");
+        return KM_LOG_FAILURE(CLI_DENIED,
+                              "restoring a key needs the role officer" KM_REMEDY "check --config");
     if (read_backup(job) != KM_OK)
         return CLI_FAILED;
     if (job->n == 0)
         return KM_LOG_FAILURE(CLI_NOT_FOUND,
-                              "%s has no such object in token '%s'; --all --dry-run lists what it "
-                              "can restore",
+                              "%s has no such object in token '%s'" KM_REMEDY
+                              "--all --dry-run lists what it can restore",
                               job->options.from, cli_options.token);
 
     require_one_label(job);

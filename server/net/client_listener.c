@@ -384,13 +384,13 @@ static void refuse_handshake(struct connection *conn, const struct km_pipe_heade
     struct km_client_listener *listener = conn->owner;
 
     if (err == KM_ERR_PROTO || err == KM_ERR_VERSION) {
-        refuse_malformed(conn, km_channel_error(conn->channel)->reason);
+        refuse_malformed(conn, km_channel_error(conn->channel)->cause);
         return;
     }
 
     atomic_fetch_add(&listener->refused_tls, 1);
     km_log_limited(&listener->limiter, KM_LOG_WARN, "refused %s: %s", conn->address,
-                   km_channel_error(conn->channel)->reason);
+                   km_channel_error(conn->channel)->cause);
     if (len == 0 || conn->should_retry) {
         close_connection(conn);
         return;
@@ -679,7 +679,7 @@ static void on_data(struct connection *conn, const struct km_pipe_header *header
         conn->is_expiring = true;
 
     if (km_channel_open(conn->channel, body, body_len, &data, &len, &has_more) != KM_OK)
-        refuse_malformed(conn, km_channel_error(conn->channel)->reason);
+        refuse_malformed(conn, km_channel_error(conn->channel)->cause);
     else if (conn->reply_data && (len > 0 || has_more))
         refuse_malformed(conn, "new request before the previous reply was read");
     else if (conn->reply_data)

@@ -50,8 +50,8 @@ enum km_err km_member_key_open(const char *directory, EVP_PKEY **ret, struct km_
     km_wipe(seed, len);
     free(seed);
     if (!key)
-        return km_fail(error, KM_ERR_CORRUPT, "%s is damaged; rebuild this server under a new id",
-                       path);
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "%s is damaged" KM_REMEDY "rebuild this server under a new id", path);
 
     *ret = key;
     return KM_OK;

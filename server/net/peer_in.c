@@ -360,7 +360,7 @@ static bool handle_data(struct inbound *conn, const struct km_pipe_header *heade
 
     if (km_channel_open(conn->channel, in, in_len, &out, &len, &has_more) != KM_OK) {
         km_log_limited(&peers->limiter, KM_LOG_WARN, "peer listener: closed %s: %s", conn->from,
-                       km_channel_error(conn->channel)->reason);
+                       km_channel_error(conn->channel)->cause);
         return false;
     }
 
@@ -399,7 +399,7 @@ static bool handle_handshake(struct inbound *conn, const struct km_pipe_header *
         km_pipe_send(conn->pipe, header, out, len); /* after a failure, this is the TLS alert */
     if (err != KM_OK) {
         km_log_limited(&peers->limiter, KM_LOG_WARN, "peer listener: refused %s: %s", conn->from,
-                       km_channel_error(conn->channel)->reason);
+                       km_channel_error(conn->channel)->cause);
         return false;
     }
 

@@ -299,7 +299,7 @@ static void run_step(uv_work_t *work)
 static bool finish_step(struct outbound *peer, const struct handshake_step *step)
 {
     if (step->err)
-        report_error(peer, km_channel_error(peer->channel)->reason);
+        report_error(peer, km_channel_error(peer->channel)->cause);
     if (step->err || !peer->dialer)
         return false;
 
@@ -456,7 +456,7 @@ static void connect_to(struct outbound *peer, const struct sockaddr *address)
     if (km_dialer_open(peer->owner->loop, address, KM_FRAME_MAX, &events, peer, &peer->dialer,
                        &error) != KM_OK) {
         (void)uv_timer_start(&peer->retry_timer, dial, RETRY_REFUSED_MAX_MS, 0);
-        report_error(peer, error.reason);
+        report_error(peer, KM_ERROR_TEXT(&error));
         return;
     }
 
@@ -633,9 +633,9 @@ static void check_attempt(struct outbound *peer, int64_t elapsed_ms)
         return;
 
     /* `keymoot cluster status` shows the reason without context, so it has the address. */
-    km_error_set(&error, "cannot connect; check that keymootd is running at %s",
+    km_error_set(&error, "cannot connect" KM_REMEDY "check that keymootd is running at %s",
                  peer->route->address);
-    report_error(peer, error.reason);
+    report_error(peer, KM_ERROR_TEXT(&error));
 }
 
 static void tick(struct outbound *peer, int64_t now)

@@ -272,7 +272,7 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
     enum km_err err = km_inbound_open(peers, address, &cause);
     if (err != KM_OK) {
         fini(peers);
-        return km_fail(error, err, "peer address %s", cause.reason);
+        return km_fail(error, err, "peer address %s", KM_ERROR_TEXT(&cause));
     }
 
     /* The listener cannot have used the handle yet, because there are no members. */

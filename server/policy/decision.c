@@ -180,8 +180,8 @@ static struct km_decision check_officer(const struct km_policy_request *request)
                            "an officer cannot generate a key that is short enough to guess");
         if (km_metadata_is_named_secret(draft) && !km_metadata_find(draft, CKA_KEYMOOT_FORMAT))
             return KM_DENY(CKR_ACTION_PROHIBITED, KM_RULE_ROLE,
-                           "an officer cannot supply the value of a secret; use --generate, or a "
-                           "client certificate and the user PIN");
+                           "an officer cannot supply the value of a secret" KM_REMEDY
+                           "use --generate, or a client certificate and the user PIN");
     }
 
     if (request->mech && request->mech->scheme == KM_MS_PBKDF2)
@@ -298,8 +298,9 @@ static struct km_decision check_usage(const struct km_policy_object *key,
         km_rotation_hides_wrong_version(usage->operation, mech))
         return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-usage",
                        "this version was promoted as a signing key, and would give wrong results "
-                       "for older data; if applications select versions by CKA_ID, run `keymoot "
-                       "key promote --selected-by-id` with its --version");
+                       "for older data" KM_REMEDY
+                       "if applications select versions by CKA_ID, run `keymoot key promote "
+                       "--selected-by-id` with its --version");
 
     return check_state(key, use_of(action), CKR_KEY_FUNCTION_NOT_PERMITTED, now_ms);
 }
@@ -369,7 +370,8 @@ static struct km_decision check_copy(const struct km_policy_object *source,
         return KM_DENY(CKR_ACTION_PROHIBITED, "copyable", "the object's CKA_COPYABLE is false");
     if (!metadata->is_session && copy->is_session && km_lineage_is_protected(metadata))
         return KM_DENY(CKR_ACTION_PROHIBITED, "session-copy",
-                       "a sensitive token key cannot be copied to a session; use the token key");
+                       "a sensitive token key cannot be copied to a session" KM_REMEDY
+                       "use the token key");
 
     bool keeps_dates = keeps_attribute(metadata, copy, CKA_START_DATE) &&
                        keeps_attribute(metadata, copy, CKA_END_DATE) &&
@@ -460,13 +462,13 @@ static bool only_manages_key(enum km_operation_type operation)
 static struct km_decision check_destruction(const struct km_policy *policy,
                                             const struct km_policy_request *request)
 {
-    const char *waiting =
-        "the key is scheduled for destruction; `keymoot key destroy --cancel` restores it";
+    const char *waiting = "the key is scheduled for destruction" KM_REMEDY
+                          "`keymoot key destroy --cancel` restores it";
     bool uses_secret = request->mech || request->operation == KM_OPERATION_OBJECT_EXPORT;
 
     if (is_waiting(request->key) && km_metadata_is_named_secret(request->key->metadata))
-        waiting = "the secret is scheduled for destruction; `keymoot secret destroy --cancel` "
-                  "restores it";
+        waiting = "the secret is scheduled for destruction" KM_REMEDY
+                  "`keymoot secret destroy --cancel` restores it";
 
     if (is_waiting(request->target))
         return KM_POLICY_DENY(CKR_KEY_NOT_WRAPPABLE, KM_RULE_DESTRUCTION, waiting, NULL);
@@ -485,7 +487,7 @@ static struct km_decision check_destruction(const struct km_policy *policy,
             continue;
         if (reason && request->identity->key_namespace[0] != '\0')
             reason = "the key's class has a waiting period for destruction, which a new name or a "
-                     "permanent change would bypass; create another key";
+                     "permanent change would bypass" KM_REMEDY "create another key";
 
         if (reason && effect->object &&
             (is_waiting(effect->object) ||
@@ -523,8 +525,8 @@ static struct km_decision check_suspension(const struct km_policy_request *reque
         if ((changes & KM_ACTION_BIT(effect->action)) && effect->object &&
             km_policy_is_frozen(effect->object))
             return KM_DENY(CKR_ACTION_PROHIBITED, "key-state",
-                           "this would change or destroy a key that is suspended; see `keymoot key "
-                           "list --versions`, and ask an officer");
+                           "this would change or destroy a key that is suspended" KM_REMEDY
+                           "see `keymoot key list --versions`, and ask an officer");
     }
 
     return KM_ALLOW;
@@ -554,10 +556,11 @@ static struct km_decision check_derived_class(const struct km_policy *policy,
 
     for (size_t i = 0; i < request->n_drafts; i++)
         if (km_class_of(policy, request->token, request->drafts[i]))
-            return KM_POLICY_DENY(CKR_TEMPLATE_INCONSISTENT, "classes",
-                                  "the new key's label belongs to a class, but its base key has "
-                                  "none; use a base key of that class",
-                                  NULL);
+            return KM_POLICY_DENY(
+                CKR_TEMPLATE_INCONSISTENT, "classes",
+                "the new key's label belongs to a class, but its base key has none" KM_REMEDY
+                "use a base key of that class",
+                NULL);
 
     return KM_ALLOW;
 }
@@ -571,14 +574,16 @@ static struct km_decision check_classes(const struct km_policy *policy,
     /* A temporary key needs no action, so refusing it would let anyone test guesses. */
     if (request->duplicate && !is_temporary(request->made) &&
         km_class_of(policy, token, request->duplicate) != km_class_of(policy, token, request->made))
-        return KM_POLICY_DENY(
-            CKR_TEMPLATE_INCONSISTENT, "classes",
-            "the token already has this key in another class; use or copy that key", NULL);
+        return KM_POLICY_DENY(CKR_TEMPLATE_INCONSISTENT, "classes",
+                              "the token already has this key in another class" KM_REMEDY
+                              "use or copy that key",
+                              NULL);
 
     /* A repeated command must not shift the numbers of the versions that are imported later. */
     if (request->duplicate && request->operation == KM_OPERATION_VERSION_IMPORT)
         return KM_DENY(CKR_ACTION_PROHIBITED, "rotation",
-                       "the token already has this key; see `keymoot key list --versions`");
+                       "the token already has this key" KM_REMEDY
+                       "see `keymoot key list --versions`");
 
     bool derives = request->operation == KM_OPERATION_DERIVE ||
                    request->operation == KM_OPERATION_ENCAPSULATE ||

@@ -60,7 +60,7 @@ static struct km_decision check_label(const struct km_policy *policy,
         !has_requirements(class))
         return KM_ALLOW;
 
-    return REFUSE("choose another label; this one is reserved for the class", class);
+    return REFUSE("this label is reserved for the class" KM_REMEDY "choose another one", class);
 }
 
 static struct km_decision check_change(const struct km_policy *policy,
@@ -76,12 +76,13 @@ static struct km_decision check_change(const struct km_policy *policy,
     bool loses_id = id && id->len > 0 && differs(old, draft, CKA_ID);
 
     if (km_class_requires_unique(policy, request->token, old) && (is_relabeled || loses_id))
-        return REFUSE("make a copy instead; a key keeps its label and CKA_ID in the class", class);
+        return REFUSE(
+            "a key keeps its label and CKA_ID in the class" KM_REMEDY "make a copy instead", class);
 
     if (class && class->rotation.every_ms > 0 && km_metadata_find(draft, CKA_KEYMOOT_KMIP) &&
         !km_metadata_find(old, CKA_KEYMOOT_KMIP))
-        return REFUSE("a KMIP key is never rotated; create it in a class without a schedule, and "
-                      "not in the class",
+        return REFUSE("a KMIP key is never rotated, so it cannot be in the class" KM_REMEDY
+                      "create it in a class without a schedule",
                       class);
 
     return KM_ALLOW;
@@ -159,15 +160,15 @@ static struct km_decision check_first_class(const struct km_policy *policy,
     for (enum km_action action = KM_ACTION_SIGN; action <= KM_ACTION_REVOKE; action++)
         if (action != KM_ACTION_IMPORT && is_allowed(policy, request, action, draft, now_ms) &&
             !is_allowed(policy, request, action, request->key->metadata, now_ms))
-            return REFUSE("create a new key with this label; this identity would gain actions on "
-                          "the key in the class",
+            return REFUSE("this identity would gain actions on the key in the class" KM_REMEDY
+                          "create a new key with this label",
                           class);
 
     KM_RETURN_IF_DENIED(check_new(policy, request, draft));
     if (class && class->require.is_sensitive && draft->class_ != CKO_PUBLIC_KEY &&
         !km_metadata_bool(draft, CKA_NEVER_EXTRACTABLE, false))
-        return REFUSE("create a new key with this label; a key that was imported or extractable "
-                      "cannot enter the class",
+        return REFUSE("a key that was imported or extractable cannot enter the class" KM_REMEDY
+                      "create a new key with this label",
                       class);
 
     return KM_ALLOW;

@@ -172,7 +172,8 @@ static struct km_decision check_wrapping_mechanism(enum km_separation_mode mode,
     if (!is_authenticated(request))
         return KM_DENY(rv, "lineage.mechanism",
                        "a key that protects sensitive keys requires an authenticated mechanism "
-                       "without a chosen IV; use CKM_AES_KEY_WRAP_KWP or CKM_RSA_PKCS_OAEP");
+                       "without a chosen IV" KM_REMEDY
+                       "use CKM_AES_KEY_WRAP_KWP or CKM_RSA_PKCS_OAEP");
     return check_rsa_aes(request, rv);
 }
 
@@ -210,11 +211,10 @@ static bool restores(const Kmw__Template *imposed, const Kml__Metadata *key, CK_
 static struct km_decision check_restrictions_survive(const Kml__Metadata *key,
                                                      const Kmw__Template *imposed)
 {
-#define LOSES(what)                                    \
-    KM_DENY(                                           \
-        CKR_KEY_NOT_WRAPPABLE, "lineage.restrictions", \
-        "unwrapping would drop the key's " what        \
-        "; use a wrapping key whose CKA_UNWRAP_TEMPLATE sets the same, or a trusted public key")
+#define LOSES(what)                                           \
+    KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.restrictions",    \
+            "unwrapping would drop the key's " what KM_REMEDY \
+            "use a wrapping key whose CKA_UNWRAP_TEMPLATE sets the same, or a trusted public key")
 
     if (key->is_private && !unwraps_private(imposed))
         return LOSES("CKA_PRIVATE");
@@ -238,8 +238,8 @@ static struct km_decision check_restrictions_survive(const Kml__Metadata *key,
     if (!restores(imposed, key, CKA_DERIVE_TEMPLATE) ||
         !restores(imposed, key, CKA_UNWRAP_TEMPLATE) || !restores(imposed, key, CKA_WRAP_TEMPLATE))
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "lineage.restrictions",
-                       "unwrapping would drop the key's derive, wrap or unwrap template; use a "
-                       "trusted public key");
+                       "unwrapping would drop the key's derive, wrap or unwrap template" KM_REMEDY
+                       "use a trusted public key");
 
     return KM_ALLOW;
 }
@@ -299,15 +299,16 @@ static struct km_decision check_unwrap(enum km_separation_mode mode,
 
     /* Success or failure tells whether the padding was valid (Bleichenbacher, CRYPTO 1998). */
     if (request->mech->scheme == KM_MS_PKCS1 && !km_metadata_bool(key, CKA_DECRYPT, false))
-        return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
-                       "unwrapping with CKM_RSA_PKCS amounts to decryption and requires "
-                       "CKA_DECRYPT; use CKM_RSA_PKCS_OAEP");
+        return KM_DENY(
+            CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.mechanism",
+            "unwrapping with CKM_RSA_PKCS amounts to decryption and requires CKA_DECRYPT" KM_REMEDY
+            "use CKM_RSA_PKCS_OAEP");
 
     if (!km_lineage_unwraps_sensitive(mode, key))
         return KM_ALLOW;
     if (!km_metadata_bool(result, CKA_SENSITIVE, false))
         return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.unwrap",
-                       "this key unwraps only into sensitive keys; set CKA_SENSITIVE");
+                       "this key unwraps only into sensitive keys" KM_REMEDY "set CKA_SENSITIVE");
     if (mode == KM_SEPARATION_STRICT)
         KM_RETURN_IF_DENIED(check_purpose_is_fixed(key, imposed, result));
 
@@ -315,7 +316,7 @@ static struct km_decision check_unwrap(enum km_separation_mode mode,
         return KM_ALLOW;
     if (!result->is_private && unwraps_private(imposed))
         return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.unwrap",
-                       "this key unwraps only into private objects; set CKA_PRIVATE");
+                       "this key unwraps only into private objects" KM_REMEDY "set CKA_PRIVATE");
 
     KM_RETURN_IF_DENIED(check_xts(result, imposed, CKR_TEMPLATE_INCONSISTENT));
 
@@ -347,7 +348,7 @@ static struct km_decision check_results(enum km_separation_mode mode,
     if (request->mech->scheme == KM_MS_HKDF && !request->param->expands)
         return KM_DENY(CKR_MECHANISM_PARAM_INVALID, "lineage.derive",
                        "the result of HKDF-Extract can compute other keys that are derived from "
-                       "this key; set bExpand");
+                       "this key" KM_REMEDY "set bExpand");
 
     for (size_t i = 0; i < request->n_drafts; i++) {
         CK_ULONG len = km_metadata_ulong(request->drafts[i], CKA_VALUE_LEN, 0);
@@ -376,13 +377,14 @@ static struct km_decision check_derive(enum km_separation_mode mode,
     if (!km_lineage_is_protected(base))
         return KM_ALLOW;
     if (km_lineage_keeps_bytes(mech))
-        return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
-                       "CONCATENATE, XOR and EXTRACT can reveal a sensitive or unextractable key; "
-                       "use CKM_HKDF_DERIVE");
-    if (km_lineage_reveals_base(mech, base))
         return KM_DENY(
             CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
-            "the hash of a sensitive key this long is an equivalent HMAC key; use CKM_HKDF_DERIVE");
+            "CONCATENATE, XOR and EXTRACT can reveal a sensitive or unextractable key" KM_REMEDY
+            "use CKM_HKDF_DERIVE");
+    if (km_lineage_reveals_base(mech, base))
+        return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "lineage.derive",
+                       "the hash of a sensitive key this long is an equivalent HMAC key" KM_REMEDY
+                       "use CKM_HKDF_DERIVE");
 
     if (mode != KM_SEPARATION_STRICT && !imposes_protection(imposed))
         return KM_ALLOW;
@@ -452,11 +454,11 @@ static struct km_decision check_single_purpose(const struct km_policy_request *r
     for (size_t i = 0; i < request->n_drafts; i++)
         if (km_metadata_is_secret_or_private_key(request->drafts[i]) &&
             !km_lineage_has_one_purpose(request->drafts[i]))
-            return KM_DENY(
-                CKR_TEMPLATE_INCONSISTENT, "lineage.usages",
-                "keys of this token have one purpose: encryption, signing, wrapping, "
-                "derivation or encapsulation; set the other usages to false, as an RSA key "
-                "has both CKA_SIGN and CKA_DECRYPT by default");
+            return KM_DENY(CKR_TEMPLATE_INCONSISTENT, "lineage.usages",
+                           "keys of this token have one purpose: encryption, signing, wrapping, "
+                           "derivation or encapsulation" KM_REMEDY
+                           "set the other usages to false, as an RSA key has both CKA_SIGN and "
+                           "CKA_DECRYPT by default");
 
     return KM_ALLOW;
 }

@@ -114,8 +114,8 @@ static struct km_decision check_not_hidden(const struct km_policy_object *key, C
     if (!km_transparent_is_rotated(key) || km_transparent_is_handle(key))
         return KM_ALLOW;
     return KM_DENY(rv, "rotation",
-                   "the object is a version of a transparently rotated key; use the key's first "
-                   "object");
+                   "the object is a version of a transparently rotated key" KM_REMEDY
+                   "use the key's first object");
 }
 
 struct km_decision km_transparent_decide_use(const struct km_policy_request *request,

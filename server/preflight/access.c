@@ -78,23 +78,23 @@ static enum km_err explain_denial(const char *tree, const char *path, int mode,
 
     if (strcmp(nearest, path) != 0)
         return km_fail(error, KM_ERR_DENIED,
-                       "user %s cannot %s %s, because it cannot enter %s; move the file, or "
-                       "let %s enter that directory",
+                       "user %s cannot %s %s, because it cannot enter %s" KM_REMEDY
+                       "move the file, or let %s enter that directory",
                        user, verb, path, nearest, user);
     if (st.st_uid == geteuid())
-        return km_fail(error, KM_ERR_DENIED, "user %s cannot %s %s; run chmod u+rwX %s", user, verb,
-                       path, KM_SHELL_WORD(path));
+        return km_fail(error, KM_ERR_DENIED, "user %s cannot %s %s" KM_REMEDY "run chmod u+rwX %s",
+                       user, verb, path, KM_SHELL_WORD(path));
     if (!belongs_to_server(path))
         return km_fail(error, KM_ERR_DENIED,
-                       "user %s cannot %s %s; correct the path or, if it is meant for this server, "
-                       "give %s access to it",
+                       "user %s cannot %s %s" KM_REMEDY
+                       "correct the path or, if it is meant for this server, give %s access to it",
                        user, verb, path, user);
 
     /* One command repairs everything that root has created in the server's own tree. */
     const char *target = tree && is_own_directory(tree) ? tree : path;
 
-    return km_fail(error, KM_ERR_DENIED, "user %s cannot %s %s; run chown %s%s %s", user, verb,
-                   path, target == tree || S_ISDIR(st.st_mode) ? "-R " : "", user,
+    return km_fail(error, KM_ERR_DENIED, "user %s cannot %s %s" KM_REMEDY "run chown %s%s %s", user,
+                   verb, path, target == tree || S_ISDIR(st.st_mode) ? "-R " : "", user,
                    KM_SHELL_WORD(target));
 }
 
@@ -110,8 +110,9 @@ enum km_err km_preflight_access_in(const char *tree, const char *path, int mode,
     if (errno == ENOENT && lstat(path, &st) != 0)
         return KM_OK;
     if (errno == ENOENT)
-        return km_fail(error, KM_ERR_IO,
-                       "%s is a dangling symbolic link; restore its target, or remove it", path);
+        return km_fail(
+            error, KM_ERR_IO,
+            "%s is a dangling symbolic link" KM_REMEDY "restore its target, or remove it", path);
     if (errno == EACCES)
         return explain_denial(tree, path, mode, error);
 

@@ -36,14 +36,11 @@ struct report {
 static void add_result(struct report *report, const char *check, const char *status,
                        struct km_error *error, const char *remedy)
 {
-    char *reason = error->reason;
+    km_error_sanitize(error);
+    if (remedy && km_error_remedy(error))
+        remedy = error->remedy;
 
-    km_sanitize_text(reason);
-
-    if (remedy && km_error_remedy(error)) {
-        remedy = km_error_remedy(error);
-        reason[error->cause_len] = '\0';
-    }
+    const char *reason = remedy ? error->cause : km_error_flatten(error);
 
     if (report->results)
         json_array_append_new(report->results,
@@ -198,7 +195,7 @@ static void run_checks(const struct km_server_conf *conf, struct report *report)
         enum km_err err = check->run(&preflight, &error);
         const char *name = err == KM_ERR_DENIED ? "permissions" : check->name;
 
-        if (!err || error.reason[0] == '\0')
+        if (!err || error.cause[0] == '\0')
             continue;
 
         if (err == KM_ERR_UNDECIDED)

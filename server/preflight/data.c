@@ -141,7 +141,7 @@ enum km_err km_preflight_watermark_copy(struct km_preflight *preflight, struct k
 
     enum km_err err = km_preflight_access(path, R_OK | W_OK, error);
     if (err)
-        km_error_set(error, "the watermark's copy would reveal a rollback, but %s", error->reason);
+        km_error_amend(error, "the watermark's copy would reveal a rollback, but %s", error->cause);
     return err;
 }
 
@@ -150,6 +150,6 @@ enum km_err km_preflight_watermark(struct km_preflight *preflight, struct km_err
     enum km_err err =
         km_preflight_access_or_create(preflight->conf->watermark_dir, DIRECTORY, error);
     if (err)
-        km_error_set(error, "the server cannot detect a rollback of its data: %s", error->reason);
+        km_error_amend(error, "the server cannot detect a rollback of its data: %s", error->cause);
     return err;
 }

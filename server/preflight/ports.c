@@ -129,19 +129,20 @@ enum km_err km_ports_check(struct km_preflight *preflight, struct km_error *erro
 
     for (struct endpoint *at = endpoints; at < endpoints + n; at++) {
         if (km_listener_resolve(at->address, &at->storage, error) != KM_OK)
-            return km_fail(error, KM_ERR_NET, "%s %s; correct the host name", at->purpose,
-                           error->reason);
+            return km_fail_amended(error, KM_ERR_NET, "%s %s" KM_REMEDY "correct the host name",
+                                   at->purpose, error->cause);
 
         int cause = try_bind(at);
         bool is_own = cause == EADDRINUSE && is_announced(conf, port_of(at), 1 /* n_ports */);
         if (cause != 0 && !is_own)
-            return km_fail(error, KM_ERR_NET, "cannot listen at %s %s: %s; %s", at->purpose,
-                           at->address, strerror(cause), remedy_for(cause));
+            return km_fail(error, KM_ERR_NET, "cannot listen at %s %s: %s" KM_REMEDY "%s",
+                           at->purpose, at->address, strerror(cause), remedy_for(cause));
 
         for (const struct endpoint *other = endpoints; other < at; other++)
             if (port_of(at) == port_of(other) && (covers(at, other) || covers(other, at)))
-                return km_fail(error, KM_ERR_NET, "%s %s overlaps %s %s; choose another port",
-                               at->purpose, at->address, other->purpose, other->address);
+                return km_fail(error, KM_ERR_NET,
+                               "%s %s overlaps %s %s" KM_REMEDY "choose another port", at->purpose,
+                               at->address, other->purpose, other->address);
     }
 
     return KM_OK;

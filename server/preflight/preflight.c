@@ -58,21 +58,22 @@ static enum km_err check_limits(struct km_preflight *preflight, struct km_error 
 
     if (km_secret_new(&trial, LOCKED_BYTES_MIN) != KM_OK)
         return km_fail(error, KM_ERR_NOMEM,
-                       "cannot allocate %d KiB of locked memory; raise the memlock limit "
-                       "(`ulimit -l`, or LimitMEMLOCK in the unit)",
+                       "cannot allocate %d KiB of locked memory" KM_REMEDY
+                       "raise the memlock limit (`ulimit -l`, or LimitMEMLOCK in the unit)",
                        LOCKED_BYTES_MIN / 1024);
     km_secret_free(&trial);
 
     if (limit_of(RLIMIT_NOFILE) < OPEN_FILES_MIN)
         return km_fail(error, KM_ERR_NOMEM,
-                       "the limit of open files is below %d; raise it (`ulimit -n`, or LimitNOFILE "
-                       "in the unit)",
+                       "the limit of open files is below %d" KM_REMEDY
+                       "raise it (`ulimit -n`, or LimitNOFILE in the unit)",
                        OPEN_FILES_MIN);
     if (geteuid() != 0 && limit_of(RLIMIT_NPROC) < threads)
-        return km_fail(error, KM_ERR_NOMEM,
-                       "the limit of processes is below the %u threads that the server may need; "
-                       "raise it (`ulimit -u`), or lower workers and blocking_workers",
-                       threads);
+        return km_fail(
+            error, KM_ERR_NOMEM,
+            "the limit of processes is below the %u threads that the server may need" KM_REMEDY
+            "raise it (`ulimit -u`), or lower workers and blocking_workers",
+            threads);
 
     return KM_OK;
 }
@@ -204,21 +205,21 @@ static enum km_err check_protection(struct km_preflight *preflight, struct km_er
 
         if (storage.protection == KM_PROTECTION_HSM && !conf->hsm.is_there)
             return km_fail(error, KM_ERR_CONF,
-                           "%s is encrypted under an HSM, but server.conf names none; put [hsm] "
-                           "back before the server restarts",
+                           "%s is encrypted under an HSM, but server.conf names none" KM_REMEDY
+                           "put [hsm] back before the server restarts",
                            path);
         if (storage.protection == KM_PROTECTION_NONE && best != KM_PROTECTION_NONE)
             return km_fail(error, KM_ERR_CONF,
-                           "%s is a plain file, although it could be %s; keymoot master-key "
-                           "protect --server-config %s",
+                           "%s is a plain file, although it could be %s" KM_REMEDY
+                           "keymoot master-key protect --server-config %s",
                            path, km_protection_text(best), KM_SHELL_WORD(conf->path));
     }
 
     enum km_protection of_tls_key = km_tls_key_protection(conf->key, NULL);
     if (preflight->tls && of_tls_key != km_source_protection(conf->master_key))
         return km_fail(error, KM_ERR_CONF,
-                       "%s is %s, unlike the master key; keymoot master-key protect "
-                       "--server-config %s",
+                       "%s is %s, unlike the master key" KM_REMEDY
+                       "keymoot master-key protect --server-config %s",
                        conf->key, km_protection_text(of_tls_key), KM_SHELL_WORD(conf->path));
 
     return KM_OK;
@@ -230,8 +231,8 @@ static enum km_err check_outside(const char *path, const char *const *directorie
     for (; path && *directories; directories++)
         if (km_sandbox_is_within(path, *directories))
             return km_fail(error, KM_ERR_CONF,
-                           "%s is inside %s, which the network process can access; move it to "
-                           "another directory",
+                           "%s is inside %s, which the network process can access" KM_REMEDY
+                           "move it to another directory",
                            path, *directories);
 
     return KM_OK;
@@ -373,7 +374,7 @@ enum km_err km_preflight_for_restart(const struct km_server_conf *conf, struct k
         if (err == KM_ERR_UNDECIDED)
             err = KM_OK;
         if (err && !km_error_remedy(error))
-            km_error_set(error, "%s; %s", error->reason, check->remedy);
+            km_error_advise(error, "%s", check->remedy);
     }
 
     km_preflight_fini(&preflight);

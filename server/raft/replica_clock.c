@@ -201,7 +201,8 @@ bool km_replica_check_clock(const struct km_replica *replica, struct km_error *e
     if (!atomic_load(&replica->is_clock_wrong))
         return true;
 
-    km_error_set(error, "this server's clock differs from the cluster's by a minute or more; "
-                        "correct the system time");
+    km_error_set(error,
+                 "this server's clock differs from the cluster's by a minute or more" KM_REMEDY
+                 "correct the system time");
     return false;
 }

@@ -25,7 +25,7 @@ static void stop_at_entry(struct km_replica *replica, const struct raft_buffer *
 {
     struct km_error cause = {0};
     const char *remedy = "";
-    char reason[KM_ERROR_REASON_MAX + 320];
+    char reason[KM_ERROR_CAUSE_MAX + 320];
 
     km_error_set(&cause, "%s", km_err_text(err));
 
@@ -34,7 +34,7 @@ static void stop_at_entry(struct km_replica *replica, const struct raft_buffer *
                  "otherwise stop all servers and run `keymoot recover` on one to skip the entry";
 
     snprintf(reason, sizeof(reason), "entry %llu of the log cannot be applied: %s%s",
-             raft_last_applied(replica->raft) + 1, cause.reason, remedy);
+             raft_last_applied(replica->raft) + 1, KM_ERROR_TEXT(&cause), remedy);
     km_replica_fatal(replica, reason);
 }
 

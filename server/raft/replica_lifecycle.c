@@ -87,7 +87,7 @@ void km_replica_advance_start(struct km_replica *replica)
         km_replica_publish(replica);
         km_replica_watch_quorum(replica);
     } else if (start_raft(replica, &error) != KM_OK) {
-        km_replica_fatal(replica, error.reason);
+        km_replica_fatal(replica, KM_ERROR_TEXT(&error));
     }
 }
 

@@ -233,7 +233,8 @@ static enum km_err encode_checked(const struct km_replica *replica, Kml__Command
     kml__command__pack(command, packed);
 
     if (km_store_check(replica->store, packed, len, &cause) != KM_OK) {
-        km_log(KM_LOG_WARN, "raft: refused to propose an invalid command: %s", cause.reason);
+        km_log(KM_LOG_WARN, "raft: refused to propose an invalid command: %s",
+               KM_ERROR_TEXT(&cause));
         raft_free(packed);
         return KM_ERR_ARG;
     }

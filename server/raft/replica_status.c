@@ -277,10 +277,13 @@ static void describe_missing_lease(const struct km_replica *replica, struct km_e
     if (!replica->status.is_started && !has_waited)
         km_error_set(error, "it is starting");
     else if (!replica->status.is_started)
-        km_error_set(error, "it is starting, and waits for replies from a majority; if addresses "
-                            "have changed, list all servers under [members] in every server.conf");
+        km_error_set(
+            error,
+            "it is starting, and waits for replies from a majority" KM_REMEDY
+            "if addresses have changed, list all servers under [members] in every server.conf");
     else if (!self && replica->status.leader == 0)
-        km_error_set(error, "it is not a member yet; finish `keymoot cluster join` or `add`");
+        km_error_set(error,
+                     "it is not a member yet" KM_REMEDY "finish `keymoot cluster join` or `add`");
     else if (!self || self->role == RAFT_SPARE)
         km_error_set(error, "it is joining the cluster");
     else if (!leader)
@@ -312,8 +315,8 @@ void km_replica_explain_no_lease(struct km_replica *replica, struct km_error *er
         pthread_mutex_unlock(&replica->lock);
     }
 
-    km_error_set(error, "%s%s",
-                 km_replica_has_lease(replica) ? "" : "this server has no lease: ", cause.reason);
+    km_error_set(error, "%s%s", km_replica_has_lease(replica) ? "" : "this server has no lease: ",
+                 KM_ERROR_TEXT(&cause));
 }
 
 void km_replica_watch_quorum(struct km_replica *replica)

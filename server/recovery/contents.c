@@ -65,8 +65,8 @@ enum km_err km_contents_summarize(struct km_store *store, const uint8_t backup_i
     struct km_keyset_message key_sets_message;
 
     if (!cluster->master_key || cluster->master_key->check.len == 0)
-        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
-                              "the cluster has no master key yet; see `keymoot cluster status`");
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "the cluster has no master key yet" KM_REMEDY
+                                                "see `keymoot cluster status`");
 
     km_store_count_keysets(store, &key_sets);
     header.key_sets = km_keyset_list_encode(&key_sets, &key_sets_message);

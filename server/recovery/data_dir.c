@@ -173,7 +173,7 @@ bool km_data_dir_is_half_recovered(const struct km_data_dir *dir)
 
 static enum km_err fail_interrupted(struct km_data_dir *dir, enum km_err err, enum km_origin origin)
 {
-    return km_fail(&dir->error, err, "%s: `keymoot %s` was interrupted; run it again",
+    return km_fail(&dir->error, err, "%s: `keymoot %s` was interrupted" KM_REMEDY "run it again",
                    dir->conf->data_dir, origins[origin].command);
 }
 
@@ -192,8 +192,9 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
 
     if (log->members && !includes_self(conf, log))
         return km_fail(&dir->error, KM_ERR_CONF,
-                       "id %u is not under [members]; list all initial servers there, or join a "
-                       "running cluster with `keymoot cluster init --join`",
+                       "id %u is not under [members]" KM_REMEDY
+                       "list all initial servers there, or join a running cluster with `keymoot "
+                       "cluster init --join`",
                        conf->id);
 
     /* The earlier run may have ended between its rename and the sync. */
@@ -206,13 +207,14 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
     if (log->origin == KM_ORIGIN_RECOVER && km_file_exists(dir->old_log))
         return km_fail(&dir->error, KM_ERR_EXISTS,
                        "this server was recovered already, and %s/raft.before-recover holds its "
-                       "state from before that; to recover again, first move that directory to a "
-                       "safe place",
+                       "state from before that" KM_REMEDY
+                       "to recover again, first move that directory to a safe place",
                        conf->data_dir);
     if (log->origin != KM_ORIGIN_RECOVER && has_log(dir))
         return km_fail(&dir->error, KM_ERR_EXISTS,
                        "%s already holds a server's data, possibly the only copy of its keys, and "
-                       "was not changed; to start afresh, move its contents to a safe place",
+                       "was not changed" KM_REMEDY
+                       "to start afresh, move its contents to a safe place",
                        conf->data_dir);
 
     /* A start-up script that runs `cluster init` must not turn a failed restore into an empty
@@ -221,8 +223,8 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
     bool founds_empty_cluster = log->origin == KM_ORIGIN_INIT && log->members;
     if (founds_empty_cluster && km_file_exists(staging_path(dir, KM_ORIGIN_RESTORE, staging)))
         return km_fail(&dir->error, KM_ERR_EXISTS,
-                       "%s: `keymoot restore` was interrupted; run it again, or set data_dir to a "
-                       "new directory for an empty cluster",
+                       "%s: `keymoot restore` was interrupted" KM_REMEDY
+                       "run it again, or set data_dir to a new directory for an empty cluster",
                        conf->data_dir);
 
     return KM_OK;
@@ -237,11 +239,11 @@ static enum km_err fail_superseded(struct km_data_dir *dir, const char *marker)
     bool has_reason =
         km_file_read(marker, SUPERSEDED_LEN_MAX, &reason, &len, &dir->error) == KM_OK && len > 0;
 
-    return km_fail(
-        &dir->error, KM_ERR_CONF,
-        "%s: this server must stay stopped: %s. `keymoot recover --dry-run` shows what it "
-        "has; move the data to a safe place before you join with a new id",
-        dir->conf->data_dir, has_reason ? (char *)reason : "see docs/reference/backup.md");
+    return km_fail(&dir->error, KM_ERR_CONF,
+                   "%s: this server must stay stopped: %s. `keymoot recover --dry-run` shows what "
+                   "it has" KM_REMEDY "move the data to a safe place before you join with a new id",
+                   dir->conf->data_dir,
+                   has_reason ? (char *)reason : "see docs/reference/backup.md");
 }
 
 enum km_err km_data_dir_check_complete(struct km_data_dir *dir)
@@ -284,9 +286,9 @@ static enum km_err apply_entry(struct km_store *store, uint64_t index,
 
     if (km_store_check(store, command->base, command->len, &cause) != KM_OK)
         return km_fail(error, KM_ERR_VERSION,
-                       "cannot apply entry %" PRIu64 " of the log: %s; if a newer release "
-                       "wrote it, install that release",
-                       index, cause.reason);
+                       "cannot apply entry %" PRIu64 " of the log: %s" KM_REMEDY
+                       "if a newer release wrote it, install that release",
+                       index, KM_ERROR_TEXT(&cause));
 
     enum km_err err = km_store_apply(store, index, command->base, command->len, &result);
     if (err)
@@ -546,8 +548,8 @@ enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log 
 
     enum km_err err = build(dir, log);
     if (err)
-        km_error_set(&dir->error, "%s; fix the cause and run `keymoot %s` again", dir->error.reason,
-                     origins[log->origin].command);
+        km_error_advise(&dir->error, "fix the cause and run `keymoot %s` again",
+                        origins[log->origin].command);
 
     return err;
 }

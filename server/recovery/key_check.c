@@ -69,7 +69,7 @@ enum km_err km_key_check_open_hsm(const struct km_server_conf *conf, const char 
         hsm->ops->close(hsm);
         return KM_LOG_FAILURE(
             KM_ERR_IO, "the backup needs an HSM with its key sets, but this one is not usable: %s",
-            status.reason);
+            KM_ERROR_TEXT(&status.problem));
     }
 
     *ret = hsm;
@@ -90,13 +90,13 @@ enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHeader *h
         if (set->records > 0 && !km_keyset_list_has(&status.sets, set))
             return KM_LOG_FAILURE(
                 KM_ERR_NOT_FOUND,
-                "HSM %s lacks key set %u (%s); get it with `keymoot hsm join` from an HSM that has "
-                "it, or use another backup",
+                "HSM %s lacks key set %u (%s)" KM_REMEDY
+                "get it with `keymoot hsm join` from an HSM that has it, or use another backup",
                 status.label, set->number, km_keyset_fingerprint(set, fingerprint));
 
     if (!km_keyset_list_admits(&status.sets, &listed, &error))
         return KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "the restored server would refuse HSM %s: %s",
-                              status.label, error.reason);
+                              status.label, KM_ERROR_TEXT(&error));
     return KM_OK;
 }
 
@@ -176,7 +176,7 @@ static bool check_record(void *arg, const struct km_object *object)
 
     if (needs_hsm && result == KM_BE_UNAVAILABLE) {
         km_error_set(&check->failure, "the HSM failed while the keys were checked: %s",
-                     error.reason);
+                     KM_ERROR_TEXT(&error));
         return false;
     }
 
@@ -189,7 +189,7 @@ static bool check_record(void *arg, const struct km_object *object)
                   "it was destroyed, or only other HSMs hold it");
     } else {
         check->counts.unusable++;
-        print_key("unusable", check->store, object, error.reason);
+        print_key("unusable", check->store, object, KM_ERROR_TEXT(&error));
     }
 
     km_backend_evict(backend, &record);
@@ -211,9 +211,9 @@ enum km_err km_key_check_records(struct km_store *store, struct km_secret *maste
     if (!err)
         err = km_store_walk(store, check_record, &check);
 
-    if (check.failure.reason[0] != '\0')
-        err = KM_LOG_FAILURE(KM_ERR_IO, "%s; repeat the command when the HSM works",
-                             check.failure.reason);
+    if (check.failure.cause[0] != '\0')
+        err = KM_LOG_FAILURE(KM_ERR_IO, "%s" KM_REMEDY "repeat the command when the HSM works",
+                             KM_ERROR_TEXT(&check.failure));
     else if (err)
         km_log(KM_LOG_ERROR, "cannot open the backup's records with its master key: %s",
                km_err_text(err));

@@ -91,8 +91,9 @@ static enum km_err skip_entry(struct recovery *recovery, uint64_t index)
         snprintf(answer, sizeof(answer), "skip %" PRIu64, index);
         printf("To skip it, type \"%s\": ", answer);
         if (!read_answer(answer))
-            return KM_LOG_FAILURE(KM_ERR_DENIED,
-                                  "entry %" PRIu64 " was not skipped; nothing was changed", index);
+            return KM_LOG_FAILURE(
+                KM_ERR_DENIED, "entry %" PRIu64 " was not skipped" KM_REMEDY "nothing was changed",
+                index);
     }
 
     if (recovery->n_skipped++ == 0)
@@ -108,7 +109,7 @@ static enum km_err replay_entry(struct recovery *recovery, uint64_t index,
     struct km_error cause = {0};
 
     if (km_store_check(recovery->store, entry->base, entry->len, &cause) != KM_OK) {
-        print_bad_entry(index, entry, cause.reason);
+        print_bad_entry(index, entry, KM_ERROR_TEXT(&cause));
         return skip_entry(recovery, index);
     }
 
@@ -143,10 +144,10 @@ static enum km_err replay(struct recovery *recovery)
     }
 
     if (km_store_index(recovery->store) == 0)
-        return KM_LOG_FAILURE(
-            KM_ERR_NOT_FOUND,
-            "%s has never held the cluster's state; recover another server or restore a backup",
-            recovery->conf->data_dir);
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
+                              "%s has never held the cluster's state" KM_REMEDY
+                              "recover another server or restore a backup",
+                              recovery->conf->data_dir);
     return KM_OK;
 }
 
@@ -173,13 +174,13 @@ static enum km_err check_others_are_stopped(struct recovery *recovery, const str
         return KM_OK;
     if (!recovery->options->ignore_running && !recovery->options->confirm.dry_run)
         return KM_LOG_FAILURE(KM_ERR_BUSY,
-                              "cannot recover server %s: %s; start this server normally if you "
-                              "can; " KM_REPLACE_SERVER_ADVICE
+                              "cannot recover server %s: %s" KM_REMEDY
+                              "start this server normally if you can; " KM_REPLACE_SERVER_ADVICE
                               "; if a majority is lost, stop the survivors and compare them with "
                               "--dry-run (see also --ignore-running)",
-                              conf->name, error.reason);
+                              conf->name, KM_ERROR_TEXT(&error));
 
-    km_log(KM_LOG_WARN, "%s", error.reason);
+    km_log(KM_LOG_WARN, "%s", KM_ERROR_TEXT(&error));
     return KM_OK;
 }
 
@@ -298,8 +299,8 @@ static enum km_err finish(struct recovery *recovery)
 
     enum km_err err = km_data_dir_finish_recovery(&recovery->dir);
     if (err)
-        return KM_LOG_FAILURE(err, "%s; fix the cause and run `keymoot recover` again",
-                              recovery->dir.error.reason);
+        return KM_LOG_FAILURE(err, "%s" KM_REMEDY "fix the cause and run `keymoot recover` again",
+                              KM_ERROR_TEXT(&recovery->dir.error));
 
     print_ready(recovery, "recovered");
     return KM_OK;
@@ -348,7 +349,7 @@ enum km_err km_recover(const struct km_server_conf *conf, const struct km_offlin
 
     enum km_err err = km_data_dir_open(conf, &recovery.dir);
     if (err)
-        km_log(KM_LOG_ERROR, "%s", recovery.dir.error.reason);
+        km_log(KM_LOG_ERROR, "%s", KM_ERROR_TEXT(&recovery.dir.error));
     else
         err = run(&recovery);
 

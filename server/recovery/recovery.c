@@ -43,7 +43,8 @@ int km_recovery_run(const struct km_offline_options *options)
     setvbuf(stdout, NULL, _IOLBF, 0);
 
     if (options->config && km_server_conf_read(options->config, &conf, &error) != KM_OK)
-        return KM_LOG_FAILURE(EXIT_CONF, "%s; --server-config takes a server.conf", error.reason);
+        return KM_LOG_FAILURE(EXIT_CONF, "%s" KM_REMEDY "--server-config takes a server.conf",
+                              KM_ERROR_TEXT(&error));
 
     km_storage_configure(NULL, options->config);
 

@@ -76,8 +76,8 @@ enum km_err km_restore_read_header(struct km_restore_job *job)
     if (job->conf && strcmp(job->conf->cluster, cluster) != 0)
         return KM_LOG_FAILURE(
             KM_ERR_CONF,
-            "%s is a backup of cluster %s, but server.conf names cluster %s; keys are bound to "
-            "the name, so it must stay the same",
+            "%s is a backup of cluster %s, but server.conf names cluster %s" KM_REMEDY
+            "keys are bound to the name, so it must stay the same",
             job->options->from, cluster, job->conf->cluster);
 
     return km_signer_check(&job->backup, job->options->fingerprint, ca_of(job));
@@ -95,7 +95,7 @@ enum km_err km_restore_prepare_storage_key(struct km_restore_job *job)
     if (strncmp(conf->master_key, "file:", strlen("file:")) == 0 &&
         km_storage_key_new(protection, &job->storage, &error) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_IO, "%s (--protection none writes a plain file)",
-                              error.reason);
+                              KM_ERROR_TEXT(&error));
     return KM_OK;
 }
 
@@ -128,13 +128,14 @@ enum km_err km_restore_read_inputs(struct km_restore_job *job)
     if (err == KM_ERR_BUSY && will_write)
         km_log(KM_LOG_ERROR,
                "if that device is lost but the server's data is not, add --master-key-only, which "
-               "keeps the data; otherwise rename %s and repeat this command",
+               "keeps the data" KM_REMEDY "otherwise rename %s and repeat this command",
                path);
     if (err)
         return err;
 
     if (job->is_restore && km_restore_check_tls_key(job->conf, &error) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_IO, "%s; " KM_LOST_TLS_KEY_ADVICE, error.reason);
+        return KM_LOG_FAILURE(KM_ERR_IO, "%s" KM_REMEDY KM_LOST_TLS_KEY_ADVICE,
+                              KM_ERROR_TEXT(&error));
     if (job->conf &&
         km_service_user_enter(job->conf, job->is_restore /* creates_dirs */, &error) != KM_OK)
         return KM_LOG_REASON(KM_ERR_IO, &error);
@@ -148,8 +149,8 @@ enum km_err km_restore_check_key_is_writable(const char *path)
     snprintf(copy, sizeof(copy), "%s", path);
     if (access(dirname(copy), W_OK | X_OK) != 0 && errno == EACCES)
         return KM_LOG_FAILURE(KM_ERR_IO,
-                              "the server's user cannot create %s; name a file in one of that "
-                              "user's directories with --master-key",
+                              "the server's user cannot create %s" KM_REMEDY
+                              "name a file in one of that user's directories with --master-key",
                               path);
     return KM_OK;
 }
@@ -188,15 +189,16 @@ static const char *wrong_key_remedy(const struct km_restore_job *job)
 static enum km_err find_master_key(struct km_restore_job *job)
 {
     const char *path = job->options->master_key;
-    struct km_error error = {.reason = "no master key was given"};
+    struct km_error error = {.cause = "no master key was given"};
 
     /* Verifying a backup from before a rotation must not require a change to server.conf. */
     bool uses_configured_key =
         job->conf && (job->is_restore || (!path && !job->backup.header->has_master_key));
     if (uses_configured_key && read_configured_key(job, &job->master_key, &error) == KM_ERR_DENIED)
-        return KM_LOG_FAILURE(
-            KM_ERR_DENIED, "%s is not the master key that this backup needs; keep that key, and %s",
-            job->conf->master_key, wrong_key_remedy(job));
+        return KM_LOG_FAILURE(KM_ERR_DENIED,
+                              "%s is not the master key that this backup needs" KM_REMEDY
+                              "keep that key, and %s",
+                              job->conf->master_key, wrong_key_remedy(job));
 
     if (job->named_key.data) {
         km_secret_free(&job->master_key);
@@ -211,12 +213,14 @@ static enum km_err find_master_key(struct km_restore_job *job)
     if (!job->backup.header->has_master_key)
         return KM_LOG_FAILURE(
             KM_ERR_NOT_FOUND,
-            "%s; the backup does not include its master key, so name its file with --master-key",
-            error.reason);
+            "%s" KM_REMEDY
+            "the backup does not include its master key, so name its file with --master-key",
+            KM_ERROR_TEXT(&error));
     if (job->is_restore)
         return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
-                              "%s; add --master-key FILE to write the backup's master key there",
-                              error.reason);
+                              "%s" KM_REMEDY
+                              "add --master-key FILE to write the backup's master key there",
+                              KM_ERROR_TEXT(&error));
 
     return KM_OK;
 }
@@ -235,13 +239,13 @@ static enum km_err find_key_sets(struct km_restore_job *job)
         err = km_key_check_open_hsm(conf, job->options->master_key, &job->hsm);
     else if (job->options->header_only || (job->is_restore && job->n_members == 1))
         err = KM_LOG_FAILURE(KM_ERR_CONF,
-                             "the backup has HSM keys; give a server.conf with an [hsm] section "
-                             "in native or wrap mode");
+                             "the backup has HSM keys" KM_REMEDY
+                             "give a server.conf with an [hsm] section in native or wrap mode");
 
     if (job->hsm)
         err = km_key_check_sets(job->hsm, job->backup.header);
     if (err && !job->options->allow_unusable_keys)
-        return KM_LOG_FAILURE(err, "HSM keys would not work here; " OVERRIDE_HINT);
+        return KM_LOG_FAILURE(err, "HSM keys would not work here" KM_REMEDY OVERRIDE_HINT);
 
     return KM_OK;
 }
@@ -260,7 +264,7 @@ static enum km_err take_included_master_key(struct km_restore_job *job)
     memcpy(job->master_key.data, included->data, included->len);
     if (!km_master_key_has_check(&job->master_key, job->backup.header->master_key_check))
         return KM_LOG_FAILURE(KM_ERR_CORRUPT,
-                              "%s includes the wrong master key; use another backup",
+                              "%s includes the wrong master key" KM_REMEDY "use another backup",
                               job->options->from);
     return KM_OK;
 }
@@ -282,11 +286,10 @@ static enum km_err check_included_file(struct km_restore_job *job)
     if (err != KM_ERR_DENIED && err != KM_ERR_CONF)
         return KM_LOG_REASON(err, &error);
     if (!job->is_restore)
-        return KM_LOG_FAILURE(
-            KM_ERR_CORRUPT,
-            "the master key file in %s does not hold the master key, and may hold "
-            "another secret; take a new backup",
-            from);
+        return KM_LOG_FAILURE(KM_ERR_CORRUPT,
+                              "the master key file in %s does not hold the master key, and may "
+                              "hold another secret" KM_REMEDY "take a new backup",
+                              from);
 
     km_log(KM_LOG_WARN,
            "the master key file in %s does not hold the master key; using the key itself instead",
@@ -318,10 +321,11 @@ static enum km_err check_others_are_stopped(struct km_restore_job *job)
         km_known_servers_check(&job->known, conf->name, job->members, job->n_members, &error);
     if (err != KM_ERR_BUSY)
         return err ? KM_LOG_REASON(err, &error) : KM_OK;
-    return KM_LOG_FAILURE(KM_ERR_BUSY,
-                          "a restore would create a second cluster: %s; " KM_REPLACE_SERVER_ADVICE
-                          "; to return the whole cluster to the backup, first stop all its servers",
-                          error.reason);
+    return KM_LOG_FAILURE(
+        KM_ERR_BUSY,
+        "a restore would create a second cluster: %s" KM_REMEDY KM_REPLACE_SERVER_ADVICE
+        "; to return the whole cluster to the backup, first stop all its servers",
+        KM_ERROR_TEXT(&error));
 }
 
 static bool is_listed(const struct km_restore_job *job, const Kml__ServerRecord *record)
@@ -358,8 +362,9 @@ static enum km_err check_members(const struct km_restore_job *job)
 
     return KM_LOG_FAILURE(KM_ERR_CONF,
                           "[members] in server.conf differs from the backup's members (%s), so the "
-                          "servers could form separate clusters; restore only ONE server, with "
-                          "--alone, and add the others with `keymoot cluster invite` and `join`",
+                          "servers could form separate clusters" KM_REMEDY
+                          "restore only ONE server, with --alone, and add the others with `keymoot "
+                          "cluster invite` and `join`",
                           names);
 }
 
@@ -451,8 +456,9 @@ enum km_err km_restore_check_contents(struct km_restore_job *job)
     km_result_set("working=%zu unusable=%zu unchecked=%zu", job->keys.working, job->keys.unusable,
                   job->keys.unchecked);
     if (job->keys.unusable > 0 && !job->options->allow_unusable_keys && !job->is_rehearsal)
-        return KM_LOG_FAILURE(KM_ERR_CORRUPT,
-                              "the keys listed as unusable would not work here; " OVERRIDE_HINT);
+        return KM_LOG_FAILURE(
+            KM_ERR_CORRUPT,
+            "the keys listed as unusable would not work here" KM_REMEDY OVERRIDE_HINT);
 
     return KM_OK;
 }
@@ -480,7 +486,7 @@ enum km_err km_restore_write_master_key(struct km_restore_job *job)
         err = km_master_key_write(path, &key, &job->storage, KM_FILE_CREATE, &error);
 
     if (err)
-        km_log(KM_LOG_ERROR, "%s", error.reason);
+        km_log(KM_LOG_ERROR, "%s", KM_ERROR_TEXT(&error));
     return err;
 }
 

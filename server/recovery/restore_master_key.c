@@ -39,8 +39,9 @@ static enum km_err compare_key_with_store(const struct km_restore_job *job, stru
     else if (!is_behind && !km_bytes_equal(header->master_key_check, needed))
         return KM_LOG_FAILURE(
             KM_ERR_DENIED,
-            "the data in %s needs the master key %s, which %s does not have; use a backup that "
-            "was taken with --master-key since the last rotation, or " LOST_KEY_HINT,
+            "the data in %s needs the master key %s, which %s does not have" KM_REMEDY
+            "use a backup that was taken with --master-key since the last rotation, "
+            "or " LOST_KEY_HINT,
             job->conf->data_dir, km_hex_encode(needed.data, needed.len, text, sizeof(text)),
             job->options->from);
 
@@ -62,11 +63,10 @@ static enum km_err compare_key_with_data(const struct km_restore_job *job)
     if (!err)
         err = km_data_dir_replay(&state, store, &error);
     if (err && err != KM_ERR_NOT_FOUND)
-        return KM_LOG_FAILURE(
-            err,
-            "cannot compare the key with the data: %s; if the server is running, repeat this "
-            "command",
-            error.reason);
+        return KM_LOG_FAILURE(err,
+                              "cannot compare the key with the data: %s" KM_REMEDY
+                              "if the server is running, repeat this command",
+                              KM_ERROR_TEXT(&error));
 
     return compare_key_with_store(job, store);
 }
@@ -89,8 +89,9 @@ static enum km_err prepare_key_file(struct km_restore_job *job)
     KM_TRY(km_restore_read_header(job));
     if (!job->backup.header->has_master_key)
         return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
-                              "%s does not include its master key; use a backup that was taken "
-                              "with --master-key since the last rotation, or " LOST_KEY_HINT,
+                              "%s does not include its master key" KM_REMEDY
+                              "use a backup that was taken with --master-key since the last "
+                              "rotation, or " LOST_KEY_HINT,
                               job->options->from);
 
     job->has_key_file = holds_backups_key(job, job->options->master_key);
@@ -160,15 +161,16 @@ enum km_err km_restore_master_key(const struct km_server_conf *conf,
     char path[PATH_MAX];
 
     if (options->alone || options->ignore_running || options->allow_unusable_keys)
-        return KM_LOG_FAILURE(KM_ERR_ARG, "--master-key-only restores no data; leave out --alone, "
-                                          "--ignore-running and --allow-unusable-keys");
+        return KM_LOG_FAILURE(KM_ERR_ARG,
+                              "--master-key-only restores no data" KM_REMEDY
+                              "leave out --alone, --ignore-running and --allow-unusable-keys");
 
     if (!options->master_key && km_source_path(conf->master_key, path))
         completed.master_key = path;
     if (!completed.master_key)
-        return KM_LOG_FAILURE(KM_ERR_ARG,
-                              "keymoot does not write to %s; name a file with --master-key",
-                              conf->master_key);
+        return KM_LOG_FAILURE(
+            KM_ERR_ARG, "keymoot does not write to %s" KM_REMEDY "name a file with --master-key",
+            conf->master_key);
 
     return restore_key_file(&job);
 }

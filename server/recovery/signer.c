@@ -24,15 +24,16 @@ enum km_err km_signer_check(const struct km_backup *backup, const char *fingerpr
     }
 
     if (!ca)
-        return KM_LOG_FAILURE(
-            KM_ERR_ARG, "cannot check the signer; give --server-config, --ca or --fingerprint");
+        return KM_LOG_FAILURE(KM_ERR_ARG, "cannot check the signer" KM_REMEDY
+                                          "give --server-config, --ca or --fingerprint");
 
     enum km_err err = km_backup_check_signer(backup, ca, &signer);
     if (err)
         return KM_LOG_FAILURE(
-            err, "the file may be forged; if the CA was replaced since, give its old certificate "
-                 "with --ca, or the fingerprint that `keymoot backup create` printed with "
-                 "--fingerprint; if both are lost and you trust the file, give the one above");
+            err, "the file may be forged" KM_REMEDY
+                 "if the CA was replaced since, give its old certificate with --ca, or the "
+                 "fingerprint that `keymoot backup create` printed with --fingerprint; if both are "
+                 "lost and you trust the file, give the one above");
 
     printf("signed by:   %s\n", signer.uri);
     km_result_set("signer=%s", signer.who);

@@ -77,18 +77,17 @@ enum km_err km_verify_backup(const struct km_server_conf *conf,
     KM_TRY(km_restore_read_inputs(&job));
     KM_TRY(km_restore_check_contents(&job));
     if (job.keys.unchecked > 0)
-        return KM_LOG_FAILURE(
-            KM_ERR_NOT_FOUND,
-            "some HSM keys were not checked; give a server.conf whose [hsm] has them");
+        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND, "some HSM keys were not checked" KM_REMEDY
+                                                "give a server.conf whose [hsm] has them");
     if (job.store && km_backup_each_object(job.payload.snapshot, job.store, NULL, NULL) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_CORRUPT,
                               "%s has missing or malformed descriptions, so it can restore a "
-                              "cluster but not single keys; take a new backup",
+                              "cluster but not single keys" KM_REMEDY "take a new backup",
                               options->from);
     if (job.backup.is_damaged)
         return KM_LOG_FAILURE(KM_ERR_CORRUPT,
-                              "%s is still usable, but may not survive more damage; keep it until "
-                              "you have replaced it",
+                              "%s is still usable, but may not survive more damage" KM_REMEDY
+                              "keep it until you have replaced it",
                               options->from);
 
     if (options->header_only)

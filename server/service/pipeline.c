@@ -87,7 +87,8 @@ enum km_flow km_pipeline_decode(struct km_call *call, const uint8_t *data, size_
         return km_call_rv(call, CKR_DEVICE_ERROR, "malformed request");
     if (call->in->version != KM_WIRE_VERSION)
         return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED,
-                          "the protocol version is unknown to this release; upgrade the servers");
+                          "the protocol version is unknown to this release" KM_REMEDY
+                          "upgrade the servers");
 
     for (size_t i = 0; i < KM_N_OPS; i++)
         if (rows[i].op == call->in->op_case)
@@ -116,8 +117,8 @@ static enum km_flow check_role(struct km_call *call, const char *what)
     if (decision.rv == CKR_OK)
         return KM_FLOW_CONTINUE;
 
-    km_error_set(&error, "this request (%s) is not for a certificate of role %s; %s", what,
-                 km_role_text(call->identity->role), decision.reason);
+    km_error_set(&error, "this request (%s) is not for a certificate of role %s" KM_REMEDY "%s",
+                 what, km_role_text(call->identity->role), decision.reason);
 
     enum km_flow flow = km_call_deny_with(call, &decision, &error);
     call->out.is_wrong_role = true;
@@ -142,8 +143,8 @@ static enum km_flow authenticate(struct km_call *call)
     if (identity->role == KM_ROLE_SERVER && !km_identity_is_system(identity) &&
         !km_replica_is_member_certificate(call->service->replica, identity))
         return km_call_rv(call, CKR_FUNCTION_REJECTED,
-                          "no member uses this server certificate; if it was just renewed, see "
-                          "its server's log");
+                          "no member uses this server certificate" KM_REMEDY
+                          "if it was just renewed, see its server's log");
 
     /* A revoked key must not raise alerts, which could block its successor. */
     KM_STEP(km_caller_check_standing(call));
@@ -197,7 +198,7 @@ static enum km_flow check_master_key(struct km_call *call)
         km_master_keys_update(call->service->master_keys, &call->error))
         return KM_FLOW_CONTINUE;
 
-    return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
+    return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, KM_ERROR_TEXT(&call->error));
 }
 
 /* An audited request needs every part of the server. Others only need a correct clock. */
@@ -238,7 +239,7 @@ static enum km_flow synchronize(struct km_call *call)
         KM_STEP(km_call_require_quorum(call));
 
     if (!is_healthy(call))
-        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, KM_ERROR_TEXT(&call->error));
 
     bool will_block =
         kind != KM_KIND_USE || (call->parsed.is_audited && km_audit_is_synchronous(service->audit));
@@ -318,7 +319,7 @@ static enum km_flow resolve(struct km_call *call)
      * key. */
     if (call->row->kind == KM_KIND_CHANGE)
         KM_STEP(km_change_replay(call));
-    if (login_error.reason[0] != '\0')
+    if (login_error.cause[0] != '\0')
         return km_call_login_ended(call, &login_error);
 
     KM_STEP(resolve_keys(call));
@@ -521,19 +522,20 @@ static void log_failure(const struct km_call *call)
 {
     char reference[KM_REFERENCE_SIZE];
 
-    if (!call->row || call->out.rv == CKR_OK || call->error.reason[0] == '\0')
+    if (!call->row || call->out.rv == CKR_OK || call->error.cause[0] == '\0')
         return;
 
     km_request_reference(call->in->id, call->out.rule, reference);
     if (call->identity->is_anonymous) /* with its own limit, so that it displaces nothing */
         KM_LOG_LIMITED(KM_LOG_INFO, "anonymous %s refused: %.300s %s", call->row->name,
-                       call->error.reason, reference);
+                       KM_ERROR_TEXT(&call->error), reference);
     else if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER)
         KM_LOG_LIMITED(KM_LOG_INFO, "%s of %s refused with 0x%lx: %.300s %s", call->row->name,
-                       call->identity->who, (CK_RV)call->out.rv, call->error.reason, reference);
+                       call->identity->who, (CK_RV)call->out.rv, KM_ERROR_TEXT(&call->error),
+                       reference);
     else if (call->identity->role != KM_ROLE_SERVER)
         KM_LOG_LIMITED(KM_LOG_INFO, "%s of %s must be retried: %.300s %s", call->row->name,
-                       call->identity->who, call->error.reason, reference);
+                       call->identity->who, KM_ERROR_TEXT(&call->error), reference);
 }
 
 void km_pipeline_finish(struct km_call *call)
@@ -557,7 +559,7 @@ void km_pipeline_finish(struct km_call *call)
     if (call->access.approval_rule && call->out.rv == CKR_OK) {
         km_error_set(&call->error, "the change needs approval (rule %s)",
                      call->access.approval_rule);
-        call->out.reason = call->error.reason;
+        call->out.reason = call->error.cause;
         km_call_name_rule(call, call->access.approval_rule);
     }
 

@@ -126,7 +126,7 @@ static void submit_call(struct km_call *call, enum km_exec_context context)
     if (km_executor_submit(call->service->executor, &call->work, &error)) {
         call->context = KM_CONTEXT_NETWORK; /* this may still be a network thread */
         if (!call->out.is_unconfirmed)
-            km_call_busy(call, error.reason);
+            km_call_busy(call, KM_ERROR_TEXT(&error));
         finish_call(call);
     }
 }

@@ -222,6 +222,9 @@ bool km_store_continue_recount(struct km_store *store);
 /* The remedy if a key is not backed up. */
 #define KM_BACKUP_REMEDY "run `keymoot backup create`, and follow any warning that it prints"
 
+/* Sets the cause and the remedy of `ret` to those of a command that was refused. */
+void km_store_result_error(const Kml__Result *result, struct km_error *ret);
+
 /* What is backed up, as keys/backup.c defines it. An index is that of a backup's state in the log,
  * or 0 if there is no such backup. Times are UTC. */
 struct km_backup_status {

@@ -7,9 +7,9 @@
 
 #include "server/store/store.h"
 
-#define KM_REVIEW_PENDING                                                                         \
-    "the cluster was restored or recovered, and serves no client until it has been reviewed; as " \
-    "root on a server, run `keymoot cluster review`"
+#define KM_REVIEW_PENDING                                                            \
+    "the cluster was restored or recovered, and serves no client until it has been " \
+    "reviewed" KM_REMEDY "as root on a server, run `keymoot cluster review`"
 
 enum km_review_stage {
     KM_REVIEW_NONE,           /* the cluster is open */

@@ -223,7 +223,7 @@ static struct km_client *new_client(const char *path, char zone, unsigned number
     struct km_client_conf conf;
     struct km_client *client;
 
-    require(km_client_conf_read(path, &conf, &error) == KM_OK, error.reason);
+    require(km_client_conf_read(path, &conf, &error) == KM_OK, KM_ERROR_TEXT(&error));
     conf.zone[0] = zone;
     conf.is_failure_expected = true;
     conf.fails_fast = !is_anonymous; /* as in the module */
@@ -240,7 +240,7 @@ static struct km_client *new_client(const char *path, char zone, unsigned number
     }
 
     struct km_client *previous = is_anonymous ? NULL : callers[0].client;
-    require(km_client_new(&conf, previous, &client, &error) == KM_OK, error.reason);
+    require(km_client_new(&conf, previous, &client, &error) == KM_OK, KM_ERROR_TEXT(&error));
 
     struct km_tls *tls = km_client_tls(client);
     SSL_CTX_set_cert_verify_callback(tls->ctx, trust_any_chain, NULL);
@@ -256,7 +256,8 @@ int main(int argc, char **argv)
     size_t len;
 
     require(argc == 10, "usage: see tests/bench/crowd.c");
-    require(km_file_read(argv[2], KM_PART_MAX, &packed, &len, &error) == KM_OK, error.reason);
+    require(km_file_read(argv[2], KM_PART_MAX, &packed, &len, &error) == KM_OK,
+            KM_ERROR_TEXT(&error));
     require(km_log_open("crowd", "stderr", KM_LOG_ERROR) == KM_OK, "cannot open the log");
     request = kmw__request__unpack(NULL, len, packed);
     results = open_memstream(&text, &len);

@@ -61,7 +61,7 @@ static Kml__Metadata *make_metadata(CK_OBJECT_CLASS class)
     require(t != NULL, "cannot convert the template");
     rv = km_template_new(t, KM_PHASE_GENERATE, km_mech(CKM_EC_KEY_PAIR_GEN), class, false,
                          &metadata, &secrets, &n, &error);
-    require(rv == CKR_OK, error.reason);
+    require(rv == CKR_OK, KM_ERROR_TEXT(&error));
     kmw__template__free_unpacked(t, NULL);
     require(km_metadata_bytes(&metadata->token, token.id, KM_ID_LEN) == KM_OK &&
                 km_metadata_string(&metadata->owner, token.owner) == KM_OK,
@@ -306,17 +306,17 @@ int main(int argc, char **argv)
     bool is_closed = false;
 
     require(argc == 4, "usage: fill SERVER.CONF TOKEN-LABEL PAIRS");
-    require(km_server_conf_read(argv[1], &conf, &error) == KM_OK, error.reason);
+    require(km_server_conf_read(argv[1], &conf, &error) == KM_OK, KM_ERROR_TEXT(&error));
     require(km_master_key_read(conf.master_key, conf.cluster, &master, &error) == KM_OK,
-            error.reason);
+            KM_ERROR_TEXT(&error));
     require(km_builtin_open(&master, &backend) == KM_OK, "cannot open the back end");
     store = km_store_new();
     require(store != NULL, "out of memory");
     snprintf(dir, sizeof(dir), "%s/raft", conf.data_dir);
     require(km_disk_sqlite_open(dir, NULL, conf.cluster, conf.id, conf.name, loop, &disk, &error) ==
                 KM_OK,
-            error.reason);
-    require(disk->ops->load(disk, &state, &error) == KM_OK, error.reason);
+            KM_ERROR_TEXT(&error));
+    require(disk->ops->load(disk, &state, &error) == KM_OK, KM_ERROR_TEXT(&error));
     replay(&state, &configuration, &configuration_index);
     find_token(argv[2]);
     pairs = (unsigned)strtoul(argv[3], NULL, 10);

@@ -94,7 +94,7 @@ static void check(const struct agent_request *request, size_t body_len)
         struct km_error error = {0};
 
         if (agent_convert(json_array_get(batch, i), parameters, &error) != KM_OK)
-            assert(error.reason[0] != '\0');
+            assert(error.cause[0] != '\0');
     }
 }
 
@@ -119,7 +119,7 @@ int fuzz_input(const uint8_t *data, size_t len)
     if (agent_request_parse(&input, mounts, tables, &request, &error) == KM_OK)
         check(&request, len);
     else
-        assert(error.reason[0] != '\0');
+        assert(error.cause[0] != '\0');
 
     (void)agent_is_mariadb_read(&request);
     agent_request_fini(&request);

@@ -57,7 +57,7 @@ int fuzz_input(const uint8_t *data, size_t len)
     if (key_bundle_decode(&bundle, data, len) == KM_OK)
         assert((bundle.pkey != NULL) != (bundle.secret.len > 0));
     else
-        assert(bundle.error.reason[0] != '\0');
+        assert(bundle.error.cause[0] != '\0');
 
     /* Mutations rarely survive base64, so this decoder also gets the input directly. */
     if (key_bundle_decode_openssh(&openssh, data, len))

@@ -159,7 +159,7 @@ static void add_plaintext(void (*add)(const void *data, size_t len), bool is_to_
 
     /* This shows that the encryption is right. */
     struct km_error error = send_encrypted(is_to_client, seed + 1, len - 1);
-    assert(strstr(error.reason, sender->self.uri));
+    assert(strstr(KM_ERROR_TEXT(&error), sender->self.uri));
     add(seed, len);
 }
 
@@ -238,7 +238,7 @@ int fuzz_input(const uint8_t *data, size_t len)
         at += frame_len;
     }
 
-    assert(err == KM_OK || km_channel_error(channel)->reason[0] != '\0');
+    assert(err == KM_OK || km_channel_error(channel)->cause[0] != '\0');
     assert(km_channel_peer(channel) == NULL);
     km_channel_free(channel);
     return 0;

@@ -107,11 +107,11 @@ int fuzz_input(const uint8_t *data, size_t len)
     if (err == KM_OK) {
         assert(t.text != NULL && t.text[0] != '\0' && t.path[0] == '/' && t.number >= 1 &&
                t.number <= 99);
-        assert(error.reason[0] == '\0');
+        assert(error.cause[0] == '\0');
         km_conf_fini(rows, &t);
     } else {
-        assert(strncmp(error.reason, path, strlen(path)) == 0 &&
-               strchr(error.reason, '\n') == NULL);
+        assert(strncmp(KM_ERROR_TEXT(&error), path, strlen(path)) == 0 &&
+               strchr(KM_ERROR_TEXT(&error), '\n') == NULL);
     }
 
     assert(t.text == NULL && t.path == NULL);

@@ -63,7 +63,7 @@ int fuzz_input(const uint8_t *data, size_t len)
         assert(body.len == genuine.len && memcmp(body.data, genuine.data, body.len) == 0);
         free(body.data);
     } else {
-        assert(error.reason[0] != '\0');
+        assert(error.cause[0] != '\0');
     }
 
     return 0;

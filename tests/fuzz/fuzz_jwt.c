@@ -108,7 +108,7 @@ static void verify(const char *jwt, size_t len, enum km_err expected,
     enum km_err err = km_workload_verify(policy, jwt, len, NOW_S * 1000, &workload, &error);
     assert(err == expected && workload.rule == rule);
     if (err) {
-        assert(error.reason[0] && km_is_printable(error.reason));
+        assert(error.cause[0] && km_is_printable(KM_ERROR_TEXT(&error)));
         return;
     }
 

@@ -188,9 +188,9 @@ static void check_response(ProtobufCBinaryData data)
 
     if (ttlv_decode(data, &response, &error) != KM_OK) {
         /* An attribute can be deeper in a response than it was where it came from. */
-        if (strstr(error.reason, "nested too deeply"))
+        if (strstr(KM_ERROR_TEXT(&error), "nested too deeply"))
             return;
-        fuzz_fail("malformed response: %s", error.reason);
+        fuzz_fail("malformed response: %s", KM_ERROR_TEXT(&error));
     }
 
     for (struct ttlv item = {0}; ttlv_next(response, TAG_BATCH_ITEM, &item); n++) {

@@ -54,8 +54,9 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
         add(texts[i], strlen(texts[i]));
 }
 
-static void check_message(void *context, const char *message)
+static void check_message(void *context, const struct km_error *finding)
 {
+    const char *message = KM_ERROR_TEXT(finding);
     unsigned line = 0;
     unsigned column = 0;
 
@@ -102,7 +103,7 @@ int fuzz_input(const uint8_t *data, size_t len)
 
     if (km_policy_parse((const char *)data, len, &policy, &error) != KM_OK) {
         assert(!policy);
-        check_message(NULL, error.reason);
+        check_message(NULL, &error);
         return 0;
     }
 

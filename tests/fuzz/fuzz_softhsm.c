@@ -66,7 +66,7 @@ static void decode_object(const uint8_t *data, size_t len)
     if (softhsm_object_decode(&object, &key, &error) == KM_OK)
         check_accepted(&object);
     else
-        assert(error.reason[0] != '\0');
+        assert(error.cause[0] != '\0');
 
     free(km_secret_take(&object.file.content).data);
     softhsm_object_fini(&object);

@@ -204,7 +204,7 @@ static void change(const Kml__Metadata *metadata, bool is_copy)
         check_narrower(metadata, changed);
         kml__metadata__free_unpacked(changed, NULL);
     } else {
-        assert(changed == NULL && error.reason[0] != 0);
+        assert(changed == NULL && error.cause[0] != 0);
     }
 
     kmw__template__free_unpacked(t, NULL);
@@ -226,7 +226,7 @@ static bool one_round(void)
 
     kmw__template__free_unpacked(t, NULL);
     if (rv != CKR_OK) {
-        assert(metadata == NULL && secrets == NULL && error.reason[0] != 0);
+        assert(metadata == NULL && secrets == NULL && error.cause[0] != 0);
         return false;
     }
 

@@ -265,7 +265,7 @@ struct km_replica *replica_start(struct km_store *store, const struct snapshot *
     elapsed_ms = 0;
     if (km_replica_start(&conf, &platform, &disk, &link, store, on_fatal, NULL, &sim.replica,
                          &error))
-        fuzz_fail("cannot start the replica: %s", error.reason);
+        fuzz_fail("cannot start the replica: %s", KM_ERROR_TEXT(&error));
 
     while (!km_replica_is_leader(sim.replica) || !km_replica_has_lease(sim.replica))
         replica_advance(HEARTBEAT_MS);

@@ -279,7 +279,7 @@ void server_start(const Kmf__Script *script)
 
     /* The audit log gets no writer thread: records are formatted and queued, but never written. */
     if (km_audit_open(fuzz_directory(), 1, KM_AUDIT_BATCHED, &server.audit, &error))
-        fuzz_fail("cannot open the audit log: %s", error.reason);
+        fuzz_fail("cannot open the audit log: %s", KM_ERROR_TEXT(&error));
     assert(km_audit_compare(server.audit, &(struct km_audit_chain){0}));
 
     const struct km_service_conf conf = {
@@ -321,7 +321,7 @@ void server_stop(void)
 
     replica_run();
     if (!km_service_is_healthy(server.service, &error))
-        fuzz_fail("the server is out of service: %s", error.reason);
+        fuzz_fail("the server is out of service: %s", KM_ERROR_TEXT(&error));
 
     km_service_free(server.service);
     replica_stop();

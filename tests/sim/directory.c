@@ -41,7 +41,7 @@ void directory_create(const struct node *node)
         km_watermark_create(dir_fd, &watermark) != KM_OK ||
         km_disk_identity_write(dir_fd, &identity, &error) != KM_OK)
         fail("server %llu: cannot create its data directory: %s", (unsigned long long)node->id,
-             error.reason);
+             KM_ERROR_TEXT(&error));
 }
 
 static enum km_err open_writer(const struct node *node, struct km_disk_writer *ret,
@@ -62,7 +62,7 @@ void directory_bootstrap(const struct node *node, const struct raft_configuratio
     if (open_writer(node, &writer, &error) != KM_OK ||
         km_disk_writer_bootstrap(&writer, configuration) != KM_OK)
         fail("server %llu: cannot bootstrap its data directory: %s", (unsigned long long)node->id,
-             error.reason);
+             KM_ERROR_TEXT(&error));
     km_disk_writer_close(&writer);
 }
 

@@ -198,7 +198,7 @@ void server_boot(struct node *node, bool is_first)
         .skip_boot_wait = is_first || sim.mutant.no_boot_wait,
         .peers = peers,
     };
-    struct start s = {incarnation, &conf, KM_ERR_IO, {.reason = "raft.db: the process terminated"}};
+    struct start s = {incarnation, &conf, KM_ERR_IO, {.cause = "raft.db: the process terminated"}};
 
     for (unsigned i = 0; i < sim.n_nodes; i++) {
         if (km_member_unpack(sim.nodes[i].address, &peers[i]) != KM_OK)
@@ -222,7 +222,7 @@ void server_boot(struct node *node, bool is_first)
           (unsigned long long)node->id, node->term, node->start, node->start + node->n_entries - 1,
           node->snapshot.index);
     if (!process_run(start, &s, 0) || s.err != KM_OK) {
-        on_start_failed(node, s.error.reason);
+        on_start_failed(node, KM_ERROR_TEXT(&s.error));
         return;
     }
 

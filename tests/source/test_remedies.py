@@ -44,7 +44,8 @@ def messages(with_help):
     for directory in "agent", "cli", "common", "console", "libclient", "module", "server":
         for path in (SOURCE / directory).rglob("*"):
             if path.suffix in (".c", ".h", ".def", ".js"):
-                code = path.read_text() if with_help else HELP_TEXT.sub("", path.read_text())
+                code = path.read_text().replace(" KM_REMEDY", ' "; "')
+                code = code if with_help else HELP_TEXT.sub("", code)
                 for literal in filter(None, TOKEN.findall(code)):
                     text = "".join(part[1:-1] for part in re.findall(STRING, literal))
                     yield path, text.replace("\\n", "\n")

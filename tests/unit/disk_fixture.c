@@ -228,9 +228,9 @@ void fixture_create(const char *dir)
 
     make_configuration(&configuration);
     if (km_disk_provision(dir, FIXTURE_CLUSTER, FIXTURE_ID, FIXTURE_NAME, &error) != KM_OK)
-        die(error.reason);
+        die(KM_ERROR_TEXT(&error));
     if (open_only(&fixture, dir) != KM_OK)
-        die(fixture.error.reason);
+        die(KM_ERROR_TEXT(&fixture.error));
     if (fixture.disk->ops->bootstrap(fixture.disk, &configuration) != KM_OK)
         die("bootstrap");
 
@@ -259,7 +259,7 @@ const char *fixture_begin(struct fixture *fixture)
 
     fixture_create(dir);
     if (fixture_open(fixture, dir) != KM_OK) {
-        fprintf(stderr, "%s: %s\n", dir, fixture->error.reason);
+        fprintf(stderr, "%s: %s\n", dir, KM_ERROR_TEXT(&fixture->error));
         abort();
     }
 

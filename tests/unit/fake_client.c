@@ -319,7 +319,7 @@ enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
                                 struct km_error *error)
 {
     (void)path;
-    (void)error->reason;
+    (void)error->cause;
     memset(ret, 0, sizeof(*ret));
     ret->log = (char *)"none";
     return KM_OK;
@@ -335,7 +335,7 @@ enum km_err km_client_new(struct km_client_conf *conf, struct km_client *previou
                           struct km_client **ret, struct km_error *error)
 {
     km_client_conf_fini(conf);
-    (void)error->reason;
+    (void)error->cause;
     (void)previous;
     *ret = &client;
     return KM_OK;

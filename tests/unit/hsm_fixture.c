@@ -141,7 +141,7 @@ void hsm_init(const struct hsm *hsm)
     unsigned existing = 0;
 
     if (km_hsm_init(&hsm->conf, &existing, &error) != KM_OK)
-        fail_msg("%s", error.reason);
+        fail_msg("%s", KM_ERROR_TEXT(&error));
     assert_int_equal(existing, 0);
 }
 
@@ -155,7 +155,8 @@ void hsm_wait(struct km_backend *backend, enum km_hsm_state state)
         if (status.state == state)
             return;
         if (km_now_ms() - start > WAIT_TIMEOUT_MS)
-            fail_msg("state %d instead of %d: %s", status.state, state, status.reason);
+            fail_msg("state %d instead of %d: %s", status.state, state,
+                     KM_ERROR_TEXT(&status.problem));
         usleep(2000);
     }
 }
@@ -166,7 +167,7 @@ struct km_backend *hsm_open(const struct hsm *hsm, struct km_backend *builtin)
     struct km_backend *backend = NULL;
 
     if (km_hsm_open(&hsm->conf, builtin, &backend, &error) != KM_OK)
-        fail_msg("%s", error.reason);
+        fail_msg("%s", KM_ERROR_TEXT(&error));
     hsm_wait(backend, KM_HSM_UP);
     return backend;
 }

@@ -253,7 +253,7 @@ static void start_server(struct net_server *server, const char *name, const char
         km_client_listener_open(&conf, tls, on_request, server, &server->listener, &error);
 
     if (err != KM_OK)
-        fprintf(stderr, "%s\n", error.reason);
+        fprintf(stderr, "%s\n", KM_ERROR_TEXT(&error));
     assert(err == KM_OK);
     km_tls_unref(tls);
 }
@@ -387,7 +387,7 @@ struct km_client *net_client_with_timeout(const char *who, struct net_server *se
 
     enum km_err err = km_client_new(&conf, NULL /* previous */, &client, &error);
     if (err != KM_OK)
-        fprintf(stderr, "%s\n", error.reason);
+        fprintf(stderr, "%s\n", KM_ERROR_TEXT(&error));
     assert(err == KM_OK);
     return client;
 }

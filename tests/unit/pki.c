@@ -19,7 +19,7 @@
 static void check(enum km_err err, const struct km_error *error)
 {
     if (err != KM_OK)
-        fprintf(stderr, "%s\n", error->reason);
+        fprintf(stderr, "%s\n", KM_ERROR_TEXT(error));
     assert(err == KM_OK);
 }
 

@@ -64,7 +64,7 @@ static void open_as(uint64_t server)
 {
     close_log();
     if (km_audit_open(dir, server, KM_AUDIT_BATCHED, &audit, &error))
-        fail_msg("%s", error.reason);
+        fail_msg("%s", KM_ERROR_TEXT(&error));
 }
 
 static void open_log(void)
@@ -226,7 +226,7 @@ static void assert_damage(const char *reason)
 
         struct km_audit_status now = status();
         assert_int_not_equal(now.damage_ms, 0);
-        assert_contains(now.warnings[now.n_warnings - 1].reason, reason);
+        assert_contains(KM_ERROR_TEXT(&now.warnings[now.n_warnings - 1]), reason);
         open_log();
     }
 
@@ -643,12 +643,12 @@ static void stop_warns_and_then_refuses_only_applications(void **state)
     while (status().bytes < 32 * KIB)
         put(10);
     assert_true(km_audit_admits(audit, KM_AUDIT_APPLICATION, NULL));
-    assert_contains(status().warnings[0].reason, "at that limit, this server stops");
+    assert_contains(KM_ERROR_TEXT(&status().warnings[0]), "at that limit, this server stops");
 
     put(20);
     maintain_in(0);
     assert_false(km_audit_admits(audit, KM_AUDIT_APPLICATION, &error));
-    assert_contains(error.reason, "raise `audit.quota`");
+    assert_contains(KM_ERROR_TEXT(&error), "raise `audit.quota`");
     assert_true(km_audit_admits(audit, KM_AUDIT_ADMINISTRATION, NULL));
     assert_intact(committed.sequence);
 
@@ -793,7 +793,7 @@ static void the_reason_for_damage_is_the_same_after_a_restart(void **state)
 
     struct km_audit_status now = status();
     assert_int_not_equal(now.damage_ms, 0);
-    assert_contains(now.warnings[now.n_warnings - 1].reason, reason);
+    assert_contains(KM_ERROR_TEXT(&now.warnings[now.n_warnings - 1]), reason);
 }
 
 static void an_edited_record_is_not_taken_for_a_torn_tail(void **state)

@@ -440,7 +440,7 @@ static void assert_same_refusal(struct km_error a, struct km_error b)
 {
     assert_int_not_equal(a.rv, CKR_OK);
     assert_int_equal(a.rv, b.rv);
-    assert_string_equal(a.reason, b.reason);
+    assert_string_equal(KM_ERROR_TEXT(&a), KM_ERROR_TEXT(&b));
 }
 
 static void bad_padding_is_refused_like_a_bad_key(void **state)
@@ -517,7 +517,7 @@ static void ecdh_refuses_a_point_off_the_curve(void **state)
     struct km_error error = derive(&derivation, 32);
     assert_int_equal(error.rv, CKR_MECHANISM_PARAM_INVALID);
     if (backend != builtin)
-        assert_non_null(strstr(error.reason, "curve"));
+        assert_non_null(strstr(KM_ERROR_TEXT(&error), "curve"));
     kml__metadata__free_unpacked(peer, NULL);
 }
 
@@ -642,7 +642,7 @@ static void a_huge_dsa_key_is_not_decoded(void **state)
     outcome = unwrap_plaintext(CKM_AES_KEY_WRAP_KWP, CKM_AES_KEY_WRAP_KWP, BYTES(der, len),
                                TMPL(PRIVATE(CKK_RSA)));
     assert_int_equal(outcome.rv, CKR_WRAPPED_KEY_INVALID);
-    assert_non_null(strstr(outcome.reason, "DSA"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&outcome), "DSA"));
 }
 
 #define OF_BOTH(set_up, tear_down)                                                                 \

@@ -60,7 +60,7 @@ static void a_reply_without_the_wrapped_key_is_malformed(void **state)
     kmw__reply__init(&next_reply);
 
     assert_int_equal(cluster_try_call(NULL, &request, NULL, &error), KM_ERR_PROTO);
-    assert_non_null(strstr(error.reason, CLUSTER_MALFORMED_REPLY));
+    assert_string_equal(error.cause, "the server's reply is malformed");
 }
 
 static enum km_err refuse_with(Kmw__Reply__Failure failure, CK_RV rv)

@@ -183,8 +183,8 @@ static void a_resumed_session_keeps_both_identities(void **state)
 /* Asserts that both ends failed, and that the refusing end's reason contains `why`. */
 static void expect_refusal(struct pair pair, bool is_by_server, const char *why)
 {
-    const char *reason = km_channel_error(is_by_server ? pair.server : pair.client)->reason;
-    const char *told = km_channel_error(is_by_server ? pair.client : pair.server)->reason;
+    const char *reason = km_channel_error(is_by_server ? pair.server : pair.client)->cause;
+    const char *told = km_channel_error(is_by_server ? pair.client : pair.server)->cause;
 
     print_message("   refused: %s; told: %s\n", reason, told);
     assert_int_not_equal(pair.client_err, KM_OK);
@@ -228,7 +228,7 @@ static void a_clients_certificate_does_not_make_a_server(void **state)
     pki_path(&pki, "app", "crt", cert);
     pki_path(&pki, "app", "key", key);
     assert_int_equal(km_tls_new("c1", cert, key, pki.ca_path, true, &tls, &error), KM_ERR_IDENTITY);
-    assert_non_null(strstr(error.reason, "not a server's"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "not a server's"));
 
     /* Replace the certificate in the context. The first is refused for its key usage, the second
      * only for its role. */
@@ -298,10 +298,10 @@ static void bad_files_are_named(void **state)
     pki_path(&pki, "srv", "key", other);
     assert_int_equal(km_tls_new("c1", "/nonexistent", key, pki.ca_path, false, &tls, &error),
                      KM_ERR_IO);
-    assert_non_null(strstr(error.reason, "/nonexistent: No such file"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "/nonexistent: No such file"));
     assert_int_equal(km_tls_new("c1", key, key, pki.ca_path, false, &tls, &error), KM_ERR_TLS);
     assert_int_equal(km_tls_new("c1", cert, other, pki.ca_path, false, &tls, &error), KM_ERR_TLS);
-    assert_non_null(strstr(error.reason, "does not match the certificate"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "does not match the certificate"));
     assert_int_equal(km_tls_new("c1", cert, cert, key, false, &tls, &error), KM_ERR_TLS);
 
     /* Only a server's key must be private. */
@@ -309,7 +309,7 @@ static void bad_files_are_named(void **state)
     pki_path(&pki, "srv", "key", key);
     assert_int_equal(chmod(key, 0644), 0);
     assert_int_equal(km_tls_new("c1", cert, key, pki.ca_path, false, &tls, &error), KM_ERR_IO);
-    assert_non_null(strstr(error.reason, "is too open"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "is too open"));
     assert_int_equal(chmod(key, 0600), 0);
     assert_null(tls);
 }
@@ -384,7 +384,7 @@ static void a_modified_frame_is_refused(void **state)
 
         assert_int_not_equal(km_channel_open(pair.server, copy, len, &data, &data_len, &more),
                              KM_OK);
-        assert_int_not_equal(km_channel_error(pair.server)->reason[0], '\0');
+        assert_int_not_equal(km_channel_error(pair.server)->cause[0], '\0');
         free(copy);
         pair_free(&pair);
     }
@@ -436,7 +436,8 @@ static void both_ends_refuse_a_costly_certificate(void **state)
         struct km_channel *receiver = is_from_server ? pair.client : pair.server;
 
         assert_null(km_channel_peer(receiver));
-        assert_non_null(strstr(receiver->error.reason, "certificate 2 has an unsupported key"));
+        assert_non_null(
+            strstr(KM_ERROR_TEXT(&receiver->error), "certificate 2 has an unsupported key"));
         assert_string_equal(receiver->claimed_uri, ""); /* nothing was decoded */
         pair_free(&pair);
     }

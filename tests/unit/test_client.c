@@ -870,10 +870,10 @@ static void client_conf_is_parsed_and_errors_name_the_file(void **state)
         "a = a 127.0.0.1:7101\n",
     };
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++) {
-        error.reason[0] = '\0';
+        error.cause[0] = '\0';
         assert_int_equal(read_conf(bad[i], &conf, &error), KM_ERR_CONF);
-        print_message("   %s\n", error.reason);
-        assert_non_null(strstr(error.reason, "client.conf"));
+        print_message("   %s\n", KM_ERROR_TEXT(&error));
+        assert_non_null(strstr(KM_ERROR_TEXT(&error), "client.conf"));
     }
 }
 

@@ -87,8 +87,8 @@ static void expect(const char *text, const char *wanted)
     enum km_err err = read_bytes(text, strlen(text), &s);
 
     assert_int_equal(err, KM_ERR_CONF);
-    assert_memory_equal(error.reason, path, strlen(path));
-    assert_string_equal(error.reason + strlen(path), wanted);
+    assert_memory_equal(KM_ERROR_TEXT(&error), path, strlen(path));
+    assert_string_equal(KM_ERROR_TEXT(&error) + strlen(path), wanted);
     assert_null(s.cluster);
     assert_null(s.log);
     assert_null(s.key);
@@ -257,13 +257,13 @@ static void binary_and_oversized_files_are_refused(void **state)
     (void)state;
     struct sample s;
     assert_int_equal(read_bytes("cluster = a\0b\n", 14, &s), KM_ERR_CONF);
-    assert_non_null(strstr(error.reason, "UTF-8"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "UTF-8"));
 
     size_t len = (1u << 20) + 1;
     char *large = malloc(len);
     memset(large, '\n', len);
     assert_int_equal(read_bytes(large, len, &s), KM_ERR_CONF);
-    assert_non_null(strstr(error.reason, "larger than"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "larger than"));
     free(large);
 }
 
@@ -272,9 +272,10 @@ static void a_missing_file_is_named(void **state)
     (void)state;
     struct sample s;
     assert_int_equal(km_conf_read("/nonexistent/x.conf", rows, &s, &error), KM_ERR_IO);
-    assert_string_equal(error.reason, "cannot read /nonexistent/x.conf: No such file or directory");
+    assert_string_equal(KM_ERROR_TEXT(&error),
+                        "cannot read /nonexistent/x.conf: No such file or directory");
     assert_int_equal(km_conf_read("/tmp", rows, &s, &error), KM_ERR_IO);
-    assert_string_equal(error.reason, "cannot read /tmp: not a regular file");
+    assert_string_equal(KM_ERROR_TEXT(&error), "cannot read /tmp: not a regular file");
 }
 
 int main(void)

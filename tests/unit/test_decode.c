@@ -16,7 +16,8 @@ static struct km_error error;
 #define CHECK(type, literal) \
     km_message_check(&type##__descriptor, (const uint8_t *)literal, sizeof(literal) - 1, &error)
 #define assert_accepted(err) assert_int_equal((err), KM_OK)
-#define assert_refused(err, text) assert_true((err) == KM_ERR_PROTO && strstr(error.reason, (text)))
+#define assert_refused(err, text) \
+    assert_true((err) == KM_ERR_PROTO && strstr(KM_ERROR_TEXT(&error), (text)))
 
 static void well_formed_messages_are_accepted(void **state)
 {

@@ -22,7 +22,7 @@ static void reopen(struct fixture *fixture, const char *dir)
 {
     fixture_close(fixture);
     if (fixture_open(fixture, dir) != KM_OK)
-        fail_msg("%s", fixture->error.reason);
+        fail_msg("%s", KM_ERROR_TEXT(&fixture->error));
 }
 
 static void assert_log(const struct fixture *fixture, uint64_t first, uint64_t last)
@@ -124,7 +124,7 @@ static void invalid_provisioning_is_refused(void **state)
     snprintf(path, sizeof(path), "%s/precious", dir);
     fclose(fopen(path, "w"));
     assert_int_equal(km_disk_provision(dir, "c", 1, "a", &error), KM_ERR_EXISTS);
-    assert_non_null(strstr(error.reason, "precious"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "precious"));
     assert_int_equal(unlink(path), 0);
     assert_int_equal(km_disk_provision(dir, "c", 1, "a", &error), KM_OK);
     snprintf(path, sizeof(path), "%s/no/such", dir);
@@ -137,7 +137,7 @@ static void invalid_provisioning_is_refused(void **state)
     }
 
     assert_int_equal(km_disk_provision(dir, "c", 1, "a", &error), KM_ERR_EXISTS);
-    assert_non_null(strstr(error.reason, "already contains a server's data"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "already contains a server's data"));
 }
 
 static void another_servers_directory_is_refused(void **state)
@@ -161,7 +161,7 @@ static void another_servers_directory_is_refused(void **state)
         assert_int_equal(km_disk_sqlite_open(dir, NULL, other[i].cluster, other[i].id,
                                              other[i].name, &loop, &disk, &error),
                          KM_ERR_CONF);
-        assert_non_null(strstr(error.reason, "belongs to server 3 (a3) of cluster moot"));
+        assert_non_null(strstr(KM_ERROR_TEXT(&error), "belongs to server 3 (a3) of cluster moot"));
     }
 
     assert_int_equal(km_disk_sqlite_open("/no/such/directory", NULL, FIXTURE_CLUSTER, FIXTURE_ID,
@@ -181,7 +181,7 @@ static void a_directory_in_use_is_refused(void **state)
     fixture_create(dir);
     assert_int_equal(fixture_open(&fixture, dir), KM_OK);
     assert_int_equal(fixture_open(&second, dir), KM_ERR_BUSY);
-    assert_non_null(strstr(second.error.reason, "in use"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&second.error), "in use"));
     fixture_close(&fixture);
     assert_int_equal(fixture_open(&second, dir), KM_OK);
     fixture_close(&second);

@@ -52,7 +52,7 @@ static void child(const char *dir, int ack_fd, uint64_t seed)
     struct fixture fixture;
 
     if (fixture_open(&fixture, dir) != KM_OK) {
-        fprintf(stderr, "%s\n", fixture.error.reason);
+        fprintf(stderr, "%s\n", KM_ERROR_TEXT(&fixture.error));
         _exit(1);
     }
 
@@ -170,7 +170,7 @@ static void every_acknowledged_entry_survives_kill_9(void **state)
 
         struct fixture fixture;
         if (fixture_open(&fixture, dir) != KM_OK)
-            fail_msg("round %d: %s", round, fixture.error.reason);
+            fail_msg("round %d: %s", round, KM_ERROR_TEXT(&fixture.error));
 
         uint64_t first = fixture.state.start_index;
         if (fixture.last < history.acked)
@@ -244,7 +244,7 @@ static void a_crash_after_truncation_is_not_reported_as_damage(void **state)
     assert_int_equal(waitpid(pid, &status, 0), pid);
     assert_int_equal(status, 0);
     if (fixture_open(&fixture, dir) != KM_OK)
-        fail_msg("%s", fixture.error.reason);
+        fail_msg("%s", KM_ERROR_TEXT(&fixture.error));
 
     assert_int_equal(fixture.last, 99);
     fixture_close(&fixture);
@@ -327,7 +327,7 @@ static int check_acked(const char *dir, uint64_t acked)
     struct fixture fixture;
 
     if (fixture_open(&fixture, dir) != KM_OK) {
-        printf("%s\n", fixture.error.reason);
+        printf("%s\n", KM_ERROR_TEXT(&fixture.error));
         return __LINE__;
     }
 

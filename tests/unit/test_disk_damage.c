@@ -37,7 +37,7 @@ static const char *path_in(const char *dir, const char *file)
 static void must_open(struct fixture *fixture, const char *dir)
 {
     if (fixture_open(fixture, dir) != KM_OK)
-        fail_msg("%s", fixture->error.reason);
+        fail_msg("%s", KM_ERROR_TEXT(&fixture->error));
 }
 
 /* Runs `work` on `dir` in a process that exits without closing anything. */
@@ -117,7 +117,7 @@ static enum km_err try_load(const char *dir, struct km_error *error)
     struct fixture fixture;
     enum km_err err = fixture_open(&fixture, dir);
 
-    strcpy(error->reason, fixture.error.reason);
+    km_error_copy(error, &fixture.error);
     if (err)
         return err;
 
@@ -130,7 +130,7 @@ static void digest_of(const char *base, char ret[65])
 {
     struct km_error error = {0};
     if (try_load(fixture_copy(base), &error) != KM_OK)
-        fail_msg("%s", error.reason);
+        fail_msg("%s", KM_ERROR_TEXT(&error));
     strcpy(ret, last_digest);
 }
 
@@ -202,7 +202,7 @@ static int flip_bits(const char *what, const char *base, const char *file, int c
         assert_int_equal(pwrite(fd, &byte, 1, (off_t)(bit / 8)), 1);
         close(fd);
         enum km_err err = try_load(dir, &error);
-        if (err != KM_OK && err != KM_ERR_NOMEM && error.reason[0] != 0) {
+        if (err != KM_OK && err != KM_ERR_NOMEM && error.cause[0] != 0) {
             detected++;
         } else if (err == KM_OK && strcmp(last_digest, expected) == 0) {
             status = continue_running(dir);
@@ -247,8 +247,8 @@ static void assert_refused(const char *dir, const char *expected_reason)
 
     if (err == KM_OK)
         fail_msg("loaded, expected \"%s\"", expected_reason);
-    printf("refused: %s\n", error.reason);
-    if (!strstr(error.reason, expected_reason))
+    printf("refused: %s\n", KM_ERROR_TEXT(&error));
+    if (!strstr(KM_ERROR_TEXT(&error), expected_reason))
         fail_msg("expected \"%s\"", expected_reason);
 }
 

@@ -80,7 +80,7 @@ static const char *submit(struct caller *caller, enum km_pool_kind pool, size_t 
     static struct km_error error;
     if (km_executor_submit(executor, &work->work, &error)) {
         free(work);
-        return error.reason;
+        return km_error_flatten(&error);
     }
 
     caller->n_accepted++;

@@ -71,7 +71,7 @@ static void expect_of(CK_RV expected, Kmh__Request *request, const char *text)
     CK_RV rv = send_request(request, &error);
 
     if (rv != expected)
-        fail_msg("%s: %#lx instead of %#lx (%s)", text, rv, expected, error.reason);
+        fail_msg("%s: %#lx instead of %#lx (%s)", text, rv, expected, KM_ERROR_TEXT(&error));
 }
 
 static void expect(CK_RV expected, const char *text)

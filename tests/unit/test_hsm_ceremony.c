@@ -22,10 +22,10 @@ static struct km_hsm_credentials client;
 static struct km_backend *builtin;
 static struct km_error error = {0};
 
-#define GOOD(call)                        \
-    do {                                  \
-        if ((call) != KM_OK)              \
-            fail_msg("%s", error.reason); \
+#define GOOD(call)                                 \
+    do {                                           \
+        if ((call) != KM_OK)                       \
+            fail_msg("%s", KM_ERROR_TEXT(&error)); \
     } while (0)
 
 static void transfer_sets(struct hsm *from, struct hsm *to, bool can_sponsor, unsigned expect)
@@ -104,8 +104,8 @@ static void a_swapped_transport_key_is_refused(void **state)
     assert_int_equal(
         km_hsm_sponsor(&a.conf, &credentials_a, &other, shown, a.so_pin, &grant, &error),
         KM_ERR_DENIED);
-    assert_non_null(strstr(error.reason, "fingerprint"));
-    assert_null(strstr(error.reason, others)); /* the operator must not copy it */
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "fingerprint"));
+    assert_null(strstr(KM_ERROR_TEXT(&error), others)); /* the operator must not copy it */
 
     /* A modification of any part of the request. */
     for (size_t i = 0; i < request.len; i += 13) {
@@ -148,7 +148,7 @@ static void a_swapped_exponent_is_refused(void **state)
     assert_int_equal(
         km_hsm_sponsor(&a.conf, &credentials_a, &forged, shown, a.so_pin, &grant, &error),
         KM_ERR_CORRUPT);
-    assert_non_null(strstr(error.reason, "exponent"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "exponent"));
     kmh__transport_key__free_unpacked(key, NULL);
     km_tls_unref(attacker);
     free(request.data);
@@ -215,7 +215,7 @@ static void records_are_rewrapped_and_the_old_set_is_retired(void **state)
     check_signs(at_a, &public, &moved);
     assert_int_equal(km_hsm_check_key(at_b, &moved, &error),
                      KM_BE_RETRY_OTHER); /* b lacks the set */
-    assert_non_null(strstr(error.reason, "no key set 2"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "no key set 2"));
 
     at_a->ops->close(at_a); /* the sponsor logs in to this token */
     transfer_set_by_copy(&a, &b);
@@ -289,7 +289,7 @@ static void a_rotation_without_the_so_pin_leaves_no_transport_key(void **state)
     (void)state;
 
     assert_int_equal(km_hsm_rotate(&a.conf, NULL, 3, &error), KM_ERR_CONF);
-    assert_non_null(strstr(error.reason, "--so-pin"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "--so-pin"));
     assert_int_equal(km_hsm_rotate(&a.conf, a.pin, 3, &error), KM_ERR_DENIED); /* the user's PIN */
     assert_int_equal(count_transport_keys(&a), 0);
 }

@@ -107,7 +107,7 @@ static void a_removed_hsm_is_unavailable_until_it_returns(void **state)
         hsm_wait(backend, KM_HSM_UNAVAILABLE);
         assert_int_equal(km_backend_probe(backend), KM_BE_UNAVAILABLE);
         assert_int_equal(hsm_sign(backend, &private, CKM_ECDSA, &error), KM_BE_UNAVAILABLE);
-        assert_true(error.reason[0] != '\0');
+        assert_true(error.cause[0] != '\0');
         wait_for_restart();
         move_token(false);
         hsm_wait(backend, KM_HSM_UP);
@@ -191,7 +191,7 @@ static void a_locked_or_read_only_hsm_is_unavailable(void **state)
 
         struct km_hsm_status status;
         km_hsm_status(backend, &status);
-        assert_non_null(strstr(status.reason, cases[i].reason));
+        assert_non_null(strstr(KM_ERROR_TEXT(&status.problem), cases[i].reason));
         set_flags(0);
         hsm_wait(backend, KM_HSM_UP);
         assert_int_equal(try_pair(&error), KM_BE_OK);
@@ -220,7 +220,7 @@ static void forged_replies_are_rejected(void **state)
         forger.conf.sessions = 1;
         backend = hsm_open(&forger, builtin);
         assert_int_equal(try_pair(&error), KM_BE_UNAVAILABLE);
-        assert_non_null(strstr(error.reason, "does not match the request"));
+        assert_non_null(strstr(KM_ERROR_TEXT(&error), "does not match the request"));
         backend->ops->close(backend);
     }
 }
@@ -323,8 +323,8 @@ static void a_rejected_pin_is_not_retried(void **state)
     usleep(300000); /* leaves time for a second attempt, which must not come */
     km_hsm_status(b, &status);
     assert_int_equal(status.restarts, 1);
-    assert_non_null(strstr(status.reason, "PIN"));
-    assert_null(strstr(status.reason, "00000000"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&status.problem), "PIN"));
+    assert_null(strstr(KM_ERROR_TEXT(&status.problem), "00000000"));
     assert_int_equal(km_backend_probe(b), KM_BE_UNAVAILABLE);
     b->ops->close(b);
 
@@ -427,7 +427,7 @@ static void *run_signer(void *arg)
         m->n_good += result == KM_BE_OK;
 
         /* "busy" is not a failure: the application retries. */
-        m->n_bad += result != KM_BE_OK && !strstr(error.reason, "busy");
+        m->n_bad += result != KM_BE_OK && !strstr(KM_ERROR_TEXT(&error), "busy");
     }
 
     return NULL;
@@ -521,7 +521,7 @@ static void a_key_destroyed_while_the_hsm_is_busy_is_removed_later(void **state)
     assert_int_equal(destroyed, KM_BE_UNAVAILABLE);
 
     WAIT_UNTIL(km_hsm_check_key(backend, &private, &error) == KM_BE_RETRY_OTHER &&
-               strstr(error.reason, "does not have the key"));
+               strstr(KM_ERROR_TEXT(&error), "does not have the key"));
     assert_int_equal(restarts(), 0);
 
     backend->ops->close(backend);
@@ -558,7 +558,7 @@ static void *run_load(void *arg)
         if (result == KM_BE_UNAVAILABLE)
             usleep(5000);
         else if (result != KM_BE_OK)
-            print_message("%d: %s\n", result, error.reason);
+            print_message("%d: %s\n", result, KM_ERROR_TEXT(&error));
     }
 
     return NULL;

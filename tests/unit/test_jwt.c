@@ -85,8 +85,8 @@ static struct jwt_text usual_issuer(const char *workloads)
 
 static void assert_reason(const char *part)
 {
-    if (!strstr(error.reason, part))
-        fail_msg("\"%s\" does not contain \"%s\"", error.reason, part);
+    if (!strstr(KM_ERROR_TEXT(&error), part))
+        fail_msg("\"%s\" does not contain \"%s\"", KM_ERROR_TEXT(&error), part);
 }
 
 static struct jwt_text sign_with(EVP_PKEY *key, const char *hash, const char *header,
@@ -273,7 +273,7 @@ static void an_issuer_cannot_sign_for_another(void **state)
     /* The reason does not show whether an issuer exists. */
     struct km_error known = error;
     assert_forged(sign(other, ES256, "'iss':'k'"));
-    assert_string_equal(error.reason, known.reason);
+    assert_string_equal(KM_ERROR_TEXT(&error), KM_ERROR_TEXT(&known));
 
     /* With the same URL, the key decides whose workloads count. */
     assert_true(
@@ -546,7 +546,7 @@ static void assert_key_refused(const char *key, const char *reason)
 {
     assert_false(load(issuer("k8s", "i", key, WEB)));
     assert_reason(reason);
-    assert_null(strstr(error.reason, "SECRET"));
+    assert_null(strstr(KM_ERROR_TEXT(&error), "SECRET"));
 }
 
 static struct jwt_text rsa_key(size_t n_digits, const char *exponent)

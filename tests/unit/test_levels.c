@@ -177,7 +177,7 @@ static void a_policy_has_the_level_of_the_keys_that_it_uses(void **state)
     assert_true(km_read_fields(&parser, root, fields, &class));
     assert_int_equal(km_policy_check_level(parser.policy, 2, &error), KM_OK);
     assert_int_equal(km_policy_check_level(parser.policy, 1, &error), KM_ERR_CONF);
-    assert_non_null(strstr(error.reason, "2:1: this word needs feature level 2"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "2:1: this word needs feature level 2"));
 
     km_arena_fini(&parser.scratch);
     km_policy_free(parser.policy);

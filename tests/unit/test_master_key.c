@@ -41,7 +41,7 @@ static enum km_err read_from(const char *prefix, const char *rest, struct km_sec
 {
     char source[PATH_MAX + 32];
 
-    error.reason[0] = '\0';
+    error.cause[0] = '\0';
     snprintf(source, sizeof(source), "%s%s", prefix, rest);
     return km_master_key_read(source, "c1", ret, &error);
 }
@@ -67,7 +67,7 @@ static void readable_or_malformed_files_are_refused(void **state)
     (void)state;
 
     assert_int_equal(read_from("file:", file("k", HEX, 0640), &key), KM_ERR_CONF);
-    assert_non_null(strstr(error.reason, "640"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "640"));
     assert_int_equal(read_from("file:", file("k", HEX "0", 0600), &key), KM_ERR_CONF);
     assert_int_equal(read_from("file:", file("k", "", 0600), &key), KM_ERR_CONF);
     assert_int_equal(
@@ -76,11 +76,11 @@ static void readable_or_malformed_files_are_refused(void **state)
             file("k", "xx0102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f", 0600),
             &key),
         KM_ERR_CONF);
-    assert_null(strstr(error.reason, "xx01"));
+    assert_null(strstr(KM_ERROR_TEXT(&error), "xx01"));
     assert_int_equal(read_from("file:", "/nonexistent/key", &key), KM_ERR_IO);
     assert_int_equal(read_from("file:", directory, &key), KM_ERR_CONF);
     assert_int_equal(read_from("", "hsm:/k", &key), KM_ERR_CONF);
-    assert_non_null(strstr(error.reason, "file:/path"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "file:/path"));
 }
 
 static void a_credential_is_found_by_name(void **state)
@@ -143,7 +143,7 @@ static void copies_are_found_beside_a_name_with_wildcards(void **state)
     assert_int_equal(
         km_master_key_protect(sources, KM_PROTECTION_NONE, false /* renews */, &was_plain, &error),
         KM_ERR_CONF);
-    assert_non_null(strstr(error.reason, COPY));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), COPY));
 }
 
 static int set_up(void **state)

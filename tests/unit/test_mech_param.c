@@ -88,7 +88,7 @@ static void only_defined_fields_in_range_are_accepted(void **state)
         struct km_error error = {0};
         CK_RV rv = km_mech_check_param(mech, rows[i].function, &rows[i].param, &error);
 
-        expect(mech, rv, error.reason, rows[i].refused);
+        expect(mech, rv, KM_ERROR_TEXT(&error), rows[i].refused);
     }
 }
 
@@ -121,7 +121,7 @@ static void work_is_bounded_and_recommended_counts_fit(void **state)
 
         assert_int_equal(km_mech_check_param(mech, mech->flags, &rows[i].param, &error), CKR_OK);
         rv = km_mech_check_work(mech, &rows[i].param, rows[i].output_len, &error);
-        expect(mech, rv, error.reason, rows[i].refused);
+        expect(mech, rv, KM_ERROR_TEXT(&error), rows[i].refused);
     }
 }
 

@@ -63,7 +63,7 @@ static void any_modified_byte_of_a_record_is_detected(void **state)
         /* A record that names another key set may be valid in another HSM. */
         assert_true(result == KM_BE_BAD_RECORD ||
                     (result == KM_BE_RETRY_OTHER && i > 32 && i < 40));
-        assert_non_null(strstr(error.reason, id)); /* it names the key */
+        assert_non_null(strstr(KM_ERROR_TEXT(&error), id)); /* it names the key */
         private.seal.data[i] ^= 0x10;
     }
 
@@ -78,7 +78,7 @@ static void any_modified_byte_of_a_record_is_detected(void **state)
                         error.rv == CKR_KEY_FUNCTION_NOT_PERMITTED);
         } else {
             assert_int_equal(result, KM_BE_BAD_RECORD);
-            assert_non_null(strstr(error.reason, "the record of"));
+            assert_non_null(strstr(KM_ERROR_TEXT(&error), "the record of"));
         }
         private.metadata.data[i] ^= 0x01;
     }
@@ -479,7 +479,7 @@ static void unwrap_at(struct km_backend *at, const Kml__Object *with, CK_MECHANI
 
     assert_int_equal(new_metadata(t, KM_PHASE_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
     if (request_unwrap(at, with, km_mech(type), param, wrapped, metadata, ret, &error) != KM_BE_OK)
-        fail_msg("0x%lx: %s", error.rv, error.reason);
+        fail_msg("0x%lx: %s", error.rv, KM_ERROR_TEXT(&error));
     kml__metadata__free_unpacked(metadata, NULL);
 }
 
@@ -519,7 +519,7 @@ static void an_extractable_key_leaves_the_hsm_wrapped_and_comes_back(void **stat
         check_signature(&public, &private, CKM_ECDSA_SHA256, 0, 0, -1);
         if (request_wrap(backend, &wraps, &private, km_mech(CKM_AES_KEY_WRAP_KWP), &none, &wrapped,
                          &error) != KM_BE_OK)
-            fail_msg("0x%lx: %s", error.rv, error.reason);
+            fail_msg("0x%lx: %s", error.rv, KM_ERROR_TEXT(&error));
 
         unwrap_at(backend, &unwraps, CKM_AES_KEY_WRAP_KWP, &none, &wrapped, TAKEN_EC, &back);
         /* The public key of `back` was recovered from signatures. */
@@ -615,7 +615,7 @@ static void hsm_keys_are_wrapped_with_rsa_aes_key_wrap(void **state)
         backend = hsm_backend;
         if (request_wrap(backend, &to, &private, km_mech(CKM_RSA_AES_KEY_WRAP), &param, &wrapped,
                          &error) != KM_BE_OK)
-            fail_msg("0x%lx: %s", error.rv, error.reason);
+            fail_msg("0x%lx: %s", error.rv, KM_ERROR_TEXT(&error));
 
         unwrap_at(i == 0 ? builtin : backend, &at, CKM_RSA_AES_KEY_WRAP, &param, &wrapped, TAKEN_EC,
                   i == 0 ? &there : &back);
@@ -701,7 +701,7 @@ static void an_hsm_key_derives_keys_by_encrypting_data(void **state)
                              KM_PHASE_DERIVE, type, CKO_SECRET_KEY, &metadata, NULL, NULL),
                 CKR_OK);
             if (request_derive(at[i], &d, metadata, &made[i], &error) != KM_BE_OK)
-                fail_msg("0x%lx: %s", error.rv, error.reason);
+                fail_msg("0x%lx: %s", error.rv, KM_ERROR_TEXT(&error));
 
             kml__metadata__free_unpacked(metadata, NULL);
             object_free(&base);
@@ -775,8 +775,8 @@ static void refuse(CK_MECHANISM_TYPE type, Kmw__Template *public_template, Kmw__
     assert_int_equal(request_generate(backend, km_mech(type), public_metadata, metadata, &public,
                                       &private, &error),
                      KM_BE_UNSUPPORTED);
-    if (strstr(error.reason, expected) == NULL)
-        fail_msg("\"%s\" does not contain \"%s\"", error.reason, expected);
+    if (strstr(KM_ERROR_TEXT(&error), expected) == NULL)
+        fail_msg("\"%s\" does not contain \"%s\"", KM_ERROR_TEXT(&error), expected);
     if (public_metadata != NULL)
         kml__metadata__free_unpacked(public_metadata, NULL);
     kml__metadata__free_unpacked(metadata, NULL);

@@ -36,7 +36,7 @@ static struct km_policy *parse(const char *text)
     struct km_error error = {0};
 
     if (km_policy_parse(text, strlen(text), &policy, &error) != KM_OK)
-        fail_msg("%s in:\n%s", error.reason, text);
+        fail_msg("%s in:\n%s", KM_ERROR_TEXT(&error), text);
     return policy;
 }
 
@@ -54,7 +54,7 @@ static void assert_refused(const char *text, const char *reason)
     if (km_policy_parse(text, strlen(text), &policy, &error) != KM_ERR_CONF)
         fail_msg("accepted:\n%.400s", text);
     assert_null(policy);
-    assert_contains(error.reason, reason);
+    assert_contains(KM_ERROR_TEXT(&error), reason);
 }
 
 /* Asserts that a policy passes its own tests and the lockout check. */
@@ -64,7 +64,7 @@ static void assert_passes(const char *text)
     struct km_error error = {0};
 
     if (km_policy_check(policy, time_of(MONDAY), &error) != KM_OK)
-        fail_msg("%s in:\n%s", error.reason, text);
+        fail_msg("%s in:\n%s", KM_ERROR_TEXT(&error), text);
     km_policy_free(policy);
 }
 
@@ -75,7 +75,7 @@ static void assert_check_fails(const char *text, const char *reason)
 
     if (km_policy_check(policy, time_of(MONDAY), &error) != KM_ERR_CONF)
         fail_msg("passed:\n%.400s", text);
-    assert_contains(error.reason, reason);
+    assert_contains(KM_ERROR_TEXT(&error), reason);
     km_policy_free(policy);
 }
 
@@ -426,7 +426,7 @@ static void the_id_destruction_is_reserved(void **state)
 
     (void)state;
     assert_int_not_equal(km_policy_parse(text, strlen(text), &policy, &error), KM_OK);
-    assert_non_null(strstr(error.reason, "built-in rule"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "built-in rule"));
 }
 
 static void a_policy_that_locks_out_the_officers_is_refused(void **state)

@@ -50,7 +50,7 @@ static void the_sample_is_valid(void **state)
     (void)state;
     snprintf(path, sizeof(path), "%s/conf/server.conf", src ? src : "..");
     if (km_server_conf_read(path, &conf, &error))
-        fail_msg("%s", error.reason);
+        fail_msg("%s", KM_ERROR_TEXT(&error));
 
     assert_string_equal(conf.cluster, "example");
     assert_int_equal(conf.n_members, 3);
@@ -124,8 +124,8 @@ static void errors_name_the_problem(void **state)
 
     for (size_t i = 0; i < sizeof(mistakes) / sizeof(mistakes[0]); i++) {
         assert_int_equal(read_text(mistakes[i].text, &conf, &error), KM_ERR_CONF);
-        if (!strstr(error.reason, mistakes[i].expected))
-            fail_msg("%s: %s", mistakes[i].text, error.reason);
+        if (!strstr(KM_ERROR_TEXT(&error), mistakes[i].expected))
+            fail_msg("%s: %s", mistakes[i].text, KM_ERROR_TEXT(&error));
     }
 }
 

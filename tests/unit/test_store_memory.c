@@ -200,7 +200,7 @@ static void a_replica_that_cannot_start_without_memory_says_so(void **state)
     calloc_left = 0;
     assert_int_equal(km_replica_start(&conf, NULL, &disk, NULL, NULL, NULL, NULL, &replica, &error),
                      KM_ERR_NOMEM);
-    assert_string_equal(error.reason, "out of memory");
+    assert_string_equal(KM_ERROR_TEXT(&error), "out of memory");
 }
 
 int main(void)

@@ -579,7 +579,7 @@ static void assert_agrees_with_protobuf(uint8_t *data, size_t len)
 
     if (km_metadata_read_stored((ProtobufCBinaryData){len, data}, &stored, &error) == KM_OK)
         assert_true(is_canonical && stored.n_attrs == metadata->n_attrs);
-    else if (strstr(error.reason, "object metadata"))
+    else if (strstr(KM_ERROR_TEXT(&error), "object metadata"))
         assert_false(is_canonical);
 
     kml__metadata__free_unpacked(stored.fields, NULL);

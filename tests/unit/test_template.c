@@ -70,7 +70,7 @@ static CK_RV set(const Kml__Metadata *metadata, Kmw__Template *t, bool is_so, Km
 
     kmw__template__free_unpacked(t, NULL);
     assert_true((rv == CKR_OK) == (changed != NULL));
-    assert_true(rv == CKR_OK || error.reason[0] != 0);
+    assert_true(rv == CKR_OK || error.cause[0] != 0);
     if (rv == CKR_OK)
         rv = decide(KM_OPERATION_OBJECT_SET, metadata, changed, NULL, 0);
     if (ret != NULL)
@@ -88,7 +88,7 @@ static CK_RV copy(const Kml__Metadata *metadata, Kmw__Template *t, Kml__Metadata
 
     kmw__template__free_unpacked(t, NULL);
     assert_true((rv == CKR_OK) == (copied != NULL));
-    assert_true(rv == CKR_OK || error.reason[0] != 0);
+    assert_true(rv == CKR_OK || error.cause[0] != 0);
     if (rv == CKR_OK)
         rv = decide(KM_OPERATION_OBJECT_COPY, metadata, copied, NULL, 0);
     if (ret != NULL)
@@ -591,7 +591,8 @@ static void reasons_name_the_attribute(void **state)
     assert_int_equal(
         km_template_new(t, KM_PHASE_CREATE, NULL, 0, false, &metadata, &secrets, &n, &error),
         CKR_ATTRIBUTE_READ_ONLY);
-    assert_string_equal(error.reason, "CKA_LOCAL " KM_ATTR_IS_READ_ONLY);
+    assert_string_equal(error.cause, "CKA_LOCAL cannot be specified for this operation");
+    assert_string_equal(error.remedy, "remove it from the template");
     kmw__template__free_unpacked(t, NULL);
 }
 

@@ -96,12 +96,12 @@ static void a_watermark_without_a_valid_slot_is_refused(void **state)
     int dir_fd = new_directory();
 
     assert_int_equal(km_watermark_open(dir_fd, NULL, true, &watermark, &error), KM_ERR_CORRUPT);
-    assert_non_null(strstr(error.reason, "missing"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "missing"));
     assert_int_equal(km_watermark_create(dir_fd, &first), KM_OK);
     flip(dir_fd, 20);
     flip(dir_fd, 4096 + 60);
     assert_int_equal(km_watermark_open(dir_fd, NULL, true, &watermark, &error), KM_ERR_CORRUPT);
-    assert_non_null(strstr(error.reason, "damaged"));
+    assert_non_null(strstr(KM_ERROR_TEXT(&error), "damaged"));
 
     int fd = openat(dir_fd, KM_WATERMARK_FILE, O_RDWR | O_TRUNC);
     close(fd);

@@ -58,7 +58,7 @@ static inline CK_RV new_metadata(Kmw__Template *t, enum km_template_phase phase,
 
     kmw__template__free_unpacked(t, NULL);
     if (rv != CKR_OK) {
-        assert_true(error.reason[0] != 0);
+        assert_true(error.cause[0] != 0);
         assert_null(metadata);
         return rv;
     }

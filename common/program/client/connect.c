@@ -42,8 +42,9 @@ enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
 
     if (km_file_exists(CLI_CONF_DIR "/server.conf"))
         advice = "check this machine's server with `keymoot doctor`";
-    return KM_LOG_FAILURE(CLI_CONF, "%s; name another file with --config or KEYMOOT_CONF, or %s",
-                          error.reason, advice);
+    return KM_LOG_FAILURE(CLI_CONF,
+                          "%s" KM_REMEDY "name another file with --config or KEYMOOT_CONF, or %s",
+                          KM_ERROR_TEXT(&error), advice);
 }
 
 enum cli_exit cluster_open_conf(const char *config, struct km_client_conf *conf,
@@ -58,8 +59,8 @@ enum cli_exit cluster_open_conf(const char *config, struct km_client_conf *conf,
         return CLI_OK;
 
     if (conf->jwt && km_file_exists(conf->ca))
-        km_error_set(&error, "%s; run `keymoot renew --config %s`", error.reason,
-                     KM_SHELL_WORD(cluster_find_config(config)));
+        km_error_advise(&error, "run `keymoot renew --config %s`",
+                        KM_SHELL_WORD(cluster_find_config(config)));
 
     return cli_fail_in(CLI_CONF, &error, "%s", cluster_find_config(config));
 }

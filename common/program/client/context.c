@@ -73,8 +73,8 @@ static enum km_err find_path(const char *name, const char *suffix, char ret[PATH
 
     if (snprintf(ret, PATH_MAX, "%s/%s%s", dir, name, suffix) >= PATH_MAX || dir[0] == '\0')
         return km_fail(error, KM_ERR_CONF,
-                       "this user has no directory for contexts; set KEYMOOT_CONTEXT_DIR to one "
-                       "that nobody else can write to");
+                       "this user has no directory for contexts" KM_REMEDY
+                       "set KEYMOOT_CONTEXT_DIR to one that nobody else can write to");
     if (!km_is_name(name))
         return km_fail(error, KM_ERR_ARG, "invalid context '%s': expected " KM_NAME_SYNTAX, name);
     return KM_OK;
@@ -86,7 +86,7 @@ static enum km_err find_existing(const char *name, char ret[PATH_MAX], struct km
 
     if (!km_file_exists(ret))
         return km_fail(error, KM_ERR_NOT_FOUND,
-                       "there is no context '%s'; see `keymoot context list`", name);
+                       "there is no context '%s'" KM_REMEDY "see `keymoot context list`", name);
     return KM_OK;
 }
 
@@ -139,7 +139,8 @@ enum km_err context_read(const char *name, struct context *ret, struct km_error 
     KM_TRY(find_existing(name, path, error));
 
     if (!cli_is_own_file(path))
-        return km_fail(error, KM_ERR_CONF, "another user can change %s; remove it", path);
+        return km_fail(error, KM_ERR_CONF, "another user can change %s" KM_REMEDY "remove it",
+                       path);
     return km_conf_read(path, rows, ret, error);
 }
 
@@ -198,7 +199,8 @@ enum km_err context_write(const char *name, const struct context *context, struc
 
     KM_TRY(km_client_conf_read(config, &conf, error));
     if (!find_ca(conf.ca, NULL, ca))
-        return km_fail(error, KM_ERR_CONF, "cannot read a CA from %s; correct %s", conf.ca, config);
+        return km_fail(error, KM_ERR_CONF, "cannot read a CA from %s" KM_REMEDY "correct %s",
+                       conf.ca, config);
 
     FILE *out = open_memstream(&text, &len);
     km_check_allocation(out != NULL);
@@ -240,10 +242,10 @@ enum km_err context_read_current(const char **ret, struct km_error *error)
     if (find_path("current", "", path, NULL) != KM_OK || !km_file_exists(path))
         return KM_OK;
     if (km_file_read(path, sizeof(name), &text, &len, error) != KM_OK)
-        return km_fail(error, KM_ERR_CONF,
-                       "the current context is unknown: %s; make the file readable, or add "
-                       "--context or --config",
-                       error->reason);
+        return km_fail_amended(error, KM_ERR_CONF,
+                               "the current context is unknown: %s" KM_REMEDY
+                               "make the file readable, or add --context or --config",
+                               error->cause);
 
     snprintf(name, sizeof(name), "%.*s", (int)strcspn((char *)text, "\n"), (char *)text);
     *ret = name;
@@ -341,7 +343,7 @@ void context_set_up(const char *cluster, const char *name, const struct context 
     fflush(stdout);
     if (err)
         km_print(stderr, "Context %s was not set up: %s; see `keymoot context add --help`.\n", full,
-                 error.reason);
+                 KM_ERROR_TEXT(&error));
     else if (strcmp(full, context_current()) == 0)
         fprintf(stderr, "The current context is %s.\n", full);
     else

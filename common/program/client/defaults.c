@@ -54,10 +54,11 @@ void context_apply(bool uses_current)
     if (context_read(cli_options.context, &context, &error) != KM_OK)
         context_give_up(cli_fail(CLI_CONF, &error));
     if (context_check(&context, &error) != KM_OK)
-        context_give_up(KM_LOG_FAILURE(
-            CLI_CONF,
-            "cannot use context %s: %s; restore its files, or run `keymoot context remove %s`",
-            cli_options.context, error.reason, cli_options.context));
+        context_give_up(KM_LOG_FAILURE(CLI_CONF,
+                                       "cannot use context %s: %s" KM_REMEDY
+                                       "restore its files, or run `keymoot context remove %s`",
+                                       cli_options.context, KM_ERROR_TEXT(&error),
+                                       cli_options.context));
 
     cli_options.config = context.config;
     if (!cli_options.token)
@@ -83,12 +84,12 @@ void context_require_token(void)
         context_give_up(code);
 
     if (reply->token_list->n_tokens == 0)
-        context_give_up(
-            KM_LOG_FAILURE(CLI_NOT_FOUND, "this identity sees no token; ask an officer for one"));
+        context_give_up(KM_LOG_FAILURE(CLI_NOT_FOUND, "this identity sees no token" KM_REMEDY
+                                                      "ask an officer for one"));
     if (reply->token_list->n_tokens > 1)
         context_give_up(KM_LOG_FAILURE(CLI_USAGE,
-                                       "this identity sees several tokens; add --token with a "
-                                       "label from `keymoot token list`"));
+                                       "this identity sees several tokens" KM_REMEDY
+                                       "add --token with a label from `keymoot token list`"));
 
     cli_options.token = reply->token_list->tokens[0]->label;
 }
@@ -142,8 +143,8 @@ void context_default_token(const struct km_option *own)
     bool is_named =
         cli_options.is_token_given || (cli_options.is_context_given && cli_options.token);
     if (!is_named && cli_options.confirm.yes)
-        context_give_up(
-            KM_LOG_FAILURE(CLI_USAGE, "--yes does not apply to a default token; add --token"));
+        context_give_up(KM_LOG_FAILURE(
+            CLI_USAGE, "--yes does not apply to a default token" KM_REMEDY "add --token"));
 
     context_require_token();
     if (!is_named && (flags & CLI_TAKES_CONFIRM))

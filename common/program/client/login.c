@@ -28,8 +28,9 @@ static enum km_err read_pin(const char *token, const char *pin_file, struct km_s
 
     enum km_err err = pin_read(name, pin_file, ret, error);
     if (err && !pin_file)
-        return km_fail(error, err, "%s; name a PIN file with --pin-file%s", error->reason,
-                       cli_options.context ? "" : " or KEYMOOT_PIN_FILE, or set KEYMOOT_PIN");
+        return km_fail_amended(
+            error, err, "%s" KM_REMEDY "name a PIN file with --pin-file%s", error->cause,
+            cli_options.context ? "" : " or KEYMOOT_PIN_FILE, or set KEYMOOT_PIN");
 
     if (!err)
         pin_warn_of_form("PIN", pin_file, ret);
@@ -38,7 +39,7 @@ static enum km_err read_pin(const char *token, const char *pin_file, struct km_s
 
 static void warn_of_unreadable_pin(const struct km_error *error)
 {
-    km_log(KM_LOG_WARN, "%s; using the PIN that was read before", error->reason);
+    km_log(KM_LOG_WARN, "%s; using the PIN that was read before", KM_ERROR_TEXT(error));
 }
 
 static struct login_hooks hooks = {

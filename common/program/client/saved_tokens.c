@@ -23,5 +23,5 @@ void saved_tokens_update(const char *config)
         return;
     if (cluster_try_call(client, &request, &reply, &error) != KM_OK ||
         km_token_file_write(config, reply->token_list, &error) != KM_OK)
-        km_log(KM_LOG_DEBUG, "cannot save the list of tokens: %s", error.reason);
+        km_log(KM_LOG_DEBUG, "cannot save the list of tokens: %s", KM_ERROR_TEXT(&error));
 }

@@ -73,13 +73,14 @@ static enum km_err save_document(const struct document *document, struct km_erro
     if (!document->is_changed)
         return KM_OK;
     if (len >= FILE_MAX)
-        return km_fail(error, KM_ERR_TOO_LARGE, "%s would become too large; check its [revoked]",
-                       path);
+        return km_fail(error, KM_ERR_TOO_LARGE,
+                       "%s would become too large" KM_REMEDY "check its [revoked]", path);
 
     /* The edits work on single lines, so they can break a setting that is continued. */
     if (km_client_conf_parse(path, document->text, len, &conf, NULL) != KM_OK)
         return km_fail(error, KM_ERR_CONF,
-                       "%s would become invalid; write each of its settings on one line", path);
+                       "%s would become invalid" KM_REMEDY "write each of its settings on one line",
+                       path);
     return km_file_edit_commit(&document->edit, document->text, len, error);
 }
 
@@ -175,7 +176,8 @@ void server_list_set(const char *path, const char *name, const struct km_client_
     }
 
     if (err)
-        km_log(KM_LOG_WARN, "%s; update server %s under [servers] there", error.reason, name);
+        km_log(KM_LOG_WARN, "%s; update server %s under [servers] there", KM_ERROR_TEXT(&error),
+               name);
     close_document(&document);
 }
 
@@ -495,12 +497,12 @@ static enum km_err survey_and_save(struct document *document, bool *ret_has_answ
 {
     struct survey survey = {.path = document->edit.path, .revoked = json_object()};
 
-    km_error_set(&survey.failure, "none answers; run `keymoot doctor`");
+    km_error_set(&survey.failure, "none answers" KM_REMEDY "run `keymoot doctor`");
     ask_all(&survey, &document->conf);
     *ret_has_answer = is_answered(&survey);
     if (!*ret_has_answer)
         km_log(KM_LOG_WARN, "cannot update the list of servers in %s: %s", survey.path,
-               survey.failure.reason);
+               KM_ERROR_TEXT(&survey.failure));
 
     apply_survey(&survey, document);
     for (size_t i = 0; i < survey.n; i++)

@@ -242,7 +242,7 @@ void cli_parse(const struct km_option *own, const char *text, const char *exampl
     }
 
     if (km_options_parse(options, cli_invocation.argc, argv, &error) != KM_OK) {
-        km_log(KM_LOG_ERROR, "%s; see `%s --help`", error.reason,
+        km_log(KM_LOG_ERROR, "%s" KM_REMEDY "see `%s --help`", KM_ERROR_TEXT(&error),
                format_command(cli_invocation.command, command));
         exit(cli_invocation.usage_status);
     }
@@ -251,7 +251,8 @@ void cli_parse(const struct km_option *own, const char *text, const char *exampl
     const struct km_option *out = km_options_find(options, "--out");
     const char *path = out ? *(const char **)out->target : NULL;
     if (cli_options.is_json && path && is_standard_output(path))
-        exit(KM_LOG_FAILURE(CLI_USAGE, "--json needs standard output; give --out another file"));
+        exit(KM_LOG_FAILURE(CLI_USAGE,
+                            "--json needs standard output" KM_REMEDY "give --out another file"));
 
     if (cli_options.is_json)
         km_result_open();
@@ -264,29 +265,29 @@ enum cli_exit cli_fail(enum cli_exit code, const struct km_error *error)
 
     /* Callers may add a better remedy up to here, so add the general one last. */
     if (copy.lacks_file && !km_error_remedy(&copy))
-        km_error_set(&copy, "%s; check the path", copy.reason);
+        km_error_advise(&copy, "check the path");
 
-    km_result_set_error(copy.reason, km_error_remedy(&copy), &copy.request);
+    km_result_set_error(KM_ERROR_TEXT(&copy), km_error_remedy(&copy), &copy.request);
     if (code != CLI_PENDING)
-        return KM_LOG_FAILURE(code, "%s", copy.reason);
+        return KM_LOG_FAILURE(code, "%s", KM_ERROR_TEXT(&copy));
 
     /* A request for approval is a normal step, although the command has not had its effect. */
-    km_sanitize_text(copy.reason);
-    km_print_hanging(stderr, 2, "keymoot: pending: %s\n", copy.reason);
+    km_error_sanitize(&copy);
+    km_print_hanging(stderr, 2, "keymoot: pending: %s\n", KM_ERROR_TEXT(&copy));
     return code;
 }
 
 enum cli_exit cli_fail_in(enum cli_exit code, const struct km_error *error, const char *format, ...)
 {
     struct km_error copy = *error;
-    char context[KM_ERROR_REASON_MAX];
+    char context[KM_ERROR_CAUSE_MAX];
     va_list args;
 
     va_start(args, format);
     vsnprintf(context, sizeof(context), format, args);
     va_end(args);
 
-    km_error_set(&copy, "%s: %s", context, copy.reason);
+    km_error_amend(&copy, "%s: %s", context, copy.cause);
     return cli_fail(code, &copy);
 }
 

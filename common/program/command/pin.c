@@ -34,7 +34,8 @@
 #define SOURCE_MAX 1024                       /* bytes */
 #define WHOLE_MAX 16000                       /* bytes */
 #define DESCRIPTORS_MAX 1024
-#define SHARED_INPUT "%s cannot supply both the data and a PIN or passphrase; name a file for one"
+#define SHARED_INPUT \
+    "%s cannot supply both the data and a PIN or passphrase" KM_REMEDY "name a file for one"
 
 enum use { FOR_CREDENTIAL = 1, FOR_DATA = 2 };
 
@@ -157,7 +158,8 @@ static enum km_err read_path(const char *name, const char *path, struct km_secre
                              struct km_error *error)
 {
     if (strcmp(path, "-") == 0)
-        return km_fail(error, KM_ERR_CONF, "cannot read the %s from '-'; use /dev/stdin", name);
+        return km_fail(error, KM_ERR_CONF, "cannot read the %s from '-'" KM_REMEDY "use /dev/stdin",
+                       name);
     if (!reserve(path, FOR_CREDENTIAL))
         return km_fail(error, KM_ERR_CONF, SHARED_INPUT, path);
 
@@ -170,7 +172,8 @@ static enum km_err read_path(const char *name, const char *path, struct km_secre
     if (fd < 0) {
         const char *cause = strerror(errno);
 
-        return km_fail(error, KM_ERR_IO, "cannot read %s: %s; give the path of a file with the %s",
+        return km_fail(error, KM_ERR_IO,
+                       "cannot read %s: %s" KM_REMEDY "give the path of a file with the %s",
                        pin_source_name(path), cause, name);
     }
 
@@ -231,7 +234,7 @@ static enum km_err read_as_saved(size_t len_max, bool keeps_line_end, const char
         remove_final(&text, '\r');
     }
     if (source && (text.len == 0 || text.len > len_max))
-        return km_fail(error, KM_ERR_CONF, "%s is %s; it must contain only the %s",
+        return km_fail(error, KM_ERR_CONF, "%s is %s" KM_REMEDY "it must contain only the %s",
                        pin_source_name(source), text.len == 0 ? "empty" : "too long", name);
 
     *ret = km_secret_take(&text);
@@ -259,7 +262,8 @@ void pin_warn_of_form(const char *name, const char *source, const struct km_secr
         return;
 
     if (km_text_check(pin_source_name(source), line, &error) != KM_OK)
-        km_log(KM_LOG_WARN, "if the %s is refused, the cause may be %s", name, error.reason);
+        km_log(KM_LOG_WARN, "if the %s is refused, the cause may be %s", name,
+               KM_ERROR_TEXT(&error));
     else if (isspace(line.data[0]) || isspace(line.data[line.len - 1]))
         km_log(
             KM_LOG_WARN,
@@ -285,7 +289,8 @@ static enum km_err make_text(const char *name, const char *source, struct km_sec
     KM_TRY(km_text_check(shown, km_bytes(text->data, text->len), error));
     km_text_keep_line(text);
     if (text->len == 0)
-        return km_fail(error, KM_ERR_CONF, "%s is empty; it must contain only the %s", shown, name);
+        return km_fail(error, KM_ERR_CONF, "%s is empty" KM_REMEDY "it must contain only the %s",
+                       shown, name);
     return KM_OK;
 }
 
@@ -312,8 +317,9 @@ enum km_err pin_make_new(const char *name, const char *source, struct km_secret 
     unsigned invisible = km_find_invisible_character(pin->data, pin->len);
     if (invisible != 0)
         return km_fail(error, KM_ERR_CONF,
-                       "the new %s from %s has the invisible character U+%04X; retype it", name,
-                       shown, invisible);
+                       "the new %s from %s has the invisible character U+%04X" KM_REMEDY
+                       "retype it",
+                       name, shown, invisible);
 
     bool is_visible = pin->data[0] != ' ' && pin->data[pin->len - 1] != ' ';
     for (size_t i = 0; i < pin->len; i++)
@@ -322,7 +328,7 @@ enum km_err pin_make_new(const char *name, const char *source, struct km_secret 
     if (!is_visible)
         return km_fail(error, KM_ERR_CONF,
                        "the new %s from %s has several lines, a control character, or a blank at "
-                       "its start or end; remove that",
+                       "its start or end" KM_REMEDY "remove that",
                        name, shown);
     return KM_OK;
 }
@@ -351,13 +357,15 @@ static enum km_err read_file(const char *name, const char *path, bool generates,
         return pin_read(name, path, ret, error);
     if (km_file_is_world_writable(path))
         return km_fail(error, KM_ERR_DENIED,
-                       "every user can change the %s in %s; check it, and run chmod o= %s", name,
-                       path, KM_SHELL_WORD(path));
+                       "every user can change the %s in %s" KM_REMEDY
+                       "check it, and run chmod o= %s",
+                       name, path, KM_SHELL_WORD(path));
 
     if (!km_file_exists(path)) {
         if (!generates)
             return km_fail(error, KM_ERR_IO,
-                           "%s does not exist; add --generate to create it with a random %s",
+                           "%s does not exist" KM_REMEDY
+                           "add --generate to create it with a random %s",
                            pin_source_name(path), name);
 
         KM_TRY(generate(path, error));
@@ -365,7 +373,8 @@ static enum km_err read_file(const char *name, const char *path, bool generates,
     } else if (generates) {
         if (!cli_is_own_file(path) && !cli_is_file_of_root(path))
             return km_fail(error, KM_ERR_DENIED,
-                           "another user may have chosen the PIN in %s; name a new file", path);
+                           "another user may have chosen the PIN in %s" KM_REMEDY "name a new file",
+                           path);
 
         fprintf(messages, "Using the %s that %s already contains.\n", name, path);
     }
@@ -381,7 +390,8 @@ static enum km_err read_terminal(const char *name, struct km_secret *ret, struct
     snprintf(prompt, sizeof(prompt), "new %s", name);
     enum km_err err = km_prompt_secret(prompt, ret, error);
     if (err)
-        return km_fail(error, err, "%s; name a PIN file (see --help)", error->reason);
+        return km_fail_amended(error, err, "%s" KM_REMEDY "name a PIN file (see --help)",
+                               error->cause);
 
     snprintf(prompt, sizeof(prompt), "new %s again", name);
     KM_TRY(km_prompt_secret(prompt, &again, error));
@@ -396,7 +406,8 @@ enum cli_exit pin_obtain(const char *name, const char *path, bool generates, FIL
     struct km_error error = {0};
 
     if (generates && !path)
-        return KM_LOG_FAILURE(CLI_USAGE, "--generate needs a file for the %s; see --help", name);
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--generate needs a file for the %s" KM_REMEDY "see --help", name);
 
     enum km_err err = path ? read_file(name, path, generates, messages, ret, &error)
                            : read_terminal(name, ret, &error);

@@ -52,9 +52,10 @@ enum cli_exit identity_take_certificate(const Kmw__Reply *reply, const char *who
     KM_CLEANUP(km_x509_freep) X509 *cert = decode_certificate(reply, key, &identity);
 
     if (!cert || strcmp(identity.who, who) != 0)
-        return KM_LOG_FAILURE(
-            CLI_FAILED,
-            "the server's reply is not a certificate of %s for this key; check its version", who);
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "the server's reply is not a certificate of %s for this key" KM_REMEDY
+                              "check its version",
+                              who);
 
     *ret = KM_TAKE(cert);
     return CLI_OK;

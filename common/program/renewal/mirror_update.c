@@ -124,7 +124,7 @@ static void save(const char *cert_path, mode_t mode, bool is_valid,
     snprintf(path, sizeof(path), "%s" KM_MIRROR_SUFFIX, cert_path);
     enum km_err err = pki_file_open(&file, path, &error);
     if (err && err != KM_ERR_NOT_FOUND) {
-        km_log(KM_LOG_WARN, "%s", error.reason);
+        km_log(KM_LOG_WARN, "%s", KM_ERROR_TEXT(&error));
         return;
     }
 

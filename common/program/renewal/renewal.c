@@ -74,18 +74,21 @@ static enum cli_exit renew_if_due(struct renewal *renewal)
 
     KM_CLEANUP(km_x509_freep) X509 *cert = pki_parse_cert(file.data, file.len);
     if (!cert || km_identity_of(cert, identity) != KM_OK)
-        return KM_LOG_FAILURE(
-            CLI_CONF, "%s contains no certificate of an identity; check it with `keymoot pki show`",
-            renewal->path);
+        return KM_LOG_FAILURE(CLI_CONF,
+                              "%s contains no certificate of an identity" KM_REMEDY
+                              "check it with `keymoot pki show`",
+                              renewal->path);
     if (!identity->is_enrolled && renewal->ignores_offline)
         return CLI_OK;
     if (!identity->is_enrolled)
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "%s is from the offline CA; use `keymoot pki renew`, or ask an "
-                              "officer for an invitation and use `keymoot enroll`",
-                              renewal->path);
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "%s is from the offline CA" KM_REMEDY
+            "use `keymoot pki renew`, or ask an officer for an invitation and use `keymoot enroll`",
+            renewal->path);
     if (strstr((const char *)file.data, "PRIVATE KEY"))
-        return KM_LOG_FAILURE(CLI_CONF, "%s also contains a private key; move it to its own file",
+        return KM_LOG_FAILURE(CLI_CONF,
+                              "%s also contains a private key" KM_REMEDY "move it to its own file",
                               renewal->path);
 
     bool is_due = now_s >= (identity->not_before + identity->not_after) / 2;
@@ -102,10 +105,11 @@ static enum cli_exit renew_if_due(struct renewal *renewal)
     }
 
     if (!renewal->is_forced && now_s > identity->not_after)
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "%s has expired; ask an officer for a new invitation, and use "
-                              "`keymoot enroll --force`",
-                              renewal->path);
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "%s has expired" KM_REMEDY
+            "ask an officer for a new invitation, and use `keymoot enroll --force`",
+            renewal->path);
     return replace_certificate(renewal, &file, cert);
 }
 

@@ -70,8 +70,8 @@ enum km_err timer_list_read(struct timer_list *ret, struct km_error *error)
     if (!dir && errno == ENOENT)
         return KM_OK;
     if (!dir)
-        return km_fail(error, KM_ERR_IO, "cannot list %s: %s; give it mode 1777", list_directory(),
-                       strerror(errno));
+        return km_fail(error, KM_ERR_IO, "cannot list %s: %s" KM_REMEDY "give it mode 1777",
+                       list_directory(), strerror(errno));
 
     int dir_fd = dirfd(dir);
     for (const struct dirent *entry; dir_fd >= 0 && (entry = readdir(dir));)
@@ -125,7 +125,8 @@ static enum km_err find_controller(const char *path, uid_t *ret, struct km_error
             return km_fail(error, KM_ERR_IO, "cannot examine %s: %s", prefix, strerror(errno));
         if (!note_owner(&st, ret))
             return km_fail(error, KM_ERR_DENIED,
-                           "several users can change %s through %s; correct its owner and mode",
+                           "several users can change %s through %s" KM_REMEDY
+                           "correct its owner and mode",
                            path, prefix);
         if (!S_ISLNK(st.st_mode))
             continue;
@@ -184,7 +185,8 @@ enum km_err timer_check_reach(const char *config, const char *certificate, struc
         return KM_OK;
 
     return km_fail(error, KM_ERR_DENIED,
-                   "another user can change %s, and does not own %s; give both files to one user",
+                   "another user can change %s, and does not own %s" KM_REMEDY
+                   "give both files to one user",
                    config, certificate);
 }
 
@@ -220,11 +222,10 @@ static enum km_err check_access(const char *config, uid_t user, struct km_error 
     const char *const paths[] = {conf.key, conf.certificate, config, dirname(copy), NULL};
     for (const char *const *path = paths; *path; path++)
         if (stat(*path, &st) != 0 || st.st_uid != user)
-            return km_fail(
-                error, KM_ERR_DENIED,
-                "the timer would renew %s as user %u, who does not own %s; change that with "
-                "chown, and run `keymoot renew --register --config %s`",
-                config, (unsigned)user, *path, KM_SHELL_WORD(config));
+            return km_fail(error, KM_ERR_DENIED,
+                           "the timer would renew %s as user %u, who does not own %s" KM_REMEDY
+                           "change that with chown, and run `keymoot renew --register --config %s`",
+                           config, (unsigned)user, *path, KM_SHELL_WORD(config));
     return KM_OK;
 }
 
@@ -236,18 +237,20 @@ static enum km_err check(const char *config, bool *ret_is_own, struct km_error *
 
     if (!km_file_exists(list_directory()))
         return km_fail(error, KM_ERR_CLOSED,
-                       "this machine has no " TIMER_UNIT "; run an agent for %s, or schedule "
-                       "`keymoot renew --config %s` daily",
+                       "this machine has no " TIMER_UNIT KM_REMEDY
+                       "run an agent for %s, or schedule `keymoot renew --config %s` daily",
                        config, KM_SHELL_WORD(config));
     if (is_in_default_directory(config))
         return KM_OK;
 
     KM_TRY(timer_list_read(&list, error));
 
-    enum km_err err = km_fail(&cause, KM_ERR_NOT_FOUND,
-                              TIMER_UNIT " does not cover %s; run `keymoot renew --register "
-                                         "--config %s` as root, or as the owner of its directory",
-                              config, KM_SHELL_WORD(config));
+    enum km_err err = km_fail(
+        &cause, KM_ERR_NOT_FOUND,
+        TIMER_UNIT
+        " does not cover %s" KM_REMEDY
+        "run `keymoot renew --register --config %s` as root, or as the owner of its directory",
+        config, KM_SHELL_WORD(config));
     for (size_t i = 0; i < list.n && err; i++) {
         const struct timer_entry *entry = &list.entries[i];
         uid_t user;
@@ -289,10 +292,10 @@ enum km_err timer_add(const char *config, struct km_error *error)
     /* Another user could take a predictable name first. */
     snprintf(link, sizeof(link), "%s/%016" PRIx64, list_directory(), km_random_id());
     if (symlink(absolute, link) != 0)
-        return km_fail(
-            error, KM_ERR_IO,
-            "cannot add %s to %s: %s; run `keymoot renew --register --config %s` as root", config,
-            list_directory(), strerror(errno), KM_SHELL_WORD(config));
+        return km_fail(error, KM_ERR_IO,
+                       "cannot add %s to %s: %s" KM_REMEDY
+                       "run `keymoot renew --register --config %s` as root",
+                       config, list_directory(), strerror(errno), KM_SHELL_WORD(config));
 
     return km_file_sync_parent(link, error);
 }

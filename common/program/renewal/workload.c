@@ -65,7 +65,8 @@ static enum km_err read_jwt(const char *source, struct km_secret *ret, struct km
 
     /* A wrong path may lead to another secret, so send only what begins like JSON in base64. */
     if (ret->len < 2 || memcmp(ret->data, "ey", 2) != 0)
-        return km_fail(error, KM_ERR_CONF, "%s contains no JWT; check what writes it", source);
+        return km_fail(error, KM_ERR_CONF, "%s contains no JWT" KM_REMEDY "check what writes it",
+                       source);
     return KM_OK;
 }
 
@@ -98,21 +99,24 @@ static enum km_err read_own_key(const char *path, EVP_PKEY **ret, struct km_erro
     int fd = open(path, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
     if (fd < 0)
         return km_fail(error, KM_ERR_IO,
-                       "cannot open %s: %s; `key` must be this user's own file, and no link", path,
-                       strerror(errno));
+                       "cannot open %s: %s" KM_REMEDY
+                       "`key` must be this user's own file, and no link",
+                       path, strerror(errno));
 
     KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_fd(fd, BIO_CLOSE);
     km_check_allocation(file != NULL);
 
     if (fstat(fd, &st) != 0 || st.st_uid != geteuid())
         return km_fail(error, KM_ERR_DENIED,
-                       "%s belongs to another user; use a directory of your own", path);
+                       "%s belongs to another user" KM_REMEDY "use a directory of your own", path);
     if (st.st_mode & S_IWOTH)
-        return km_fail(error, KM_ERR_DENIED, "every user can change %s; remove it", path);
+        return km_fail(error, KM_ERR_DENIED, "every user can change %s" KM_REMEDY "remove it",
+                       path);
 
     *ret = PEM_read_bio_PrivateKey(file, NULL, NULL, (char[]){""});
     if (!*ret)
-        return km_fail(error, KM_ERR_IO, "%s contains no private key; check `key`", path);
+        return km_fail(error, KM_ERR_IO, "%s contains no private key" KM_REMEDY "check `key`",
+                       path);
     return KM_OK;
 }
 
@@ -127,7 +131,8 @@ static enum km_err read_or_create_key(const char *path, EVP_PKEY **ret, struct k
         /* Another process may have been first, so always use the key in the file. */
         enum km_err err = km_pem_write_key(path, key, KM_FILE_CREATE, &cause);
         if (err && err != KM_ERR_EXISTS)
-            return km_fail(error, err, "%s; `key` needs a writable directory", cause.reason);
+            return km_fail(error, err, "%s" KM_REMEDY "`key` needs a writable directory",
+                           KM_ERROR_TEXT(&cause));
     }
 
     return read_own_key(path, ret, error);
@@ -145,8 +150,9 @@ static enum km_err read_identity(const char *path, struct km_identity *ret, stru
 
     KM_TRY(pki_read_certs(path, &certs, error));
     if (km_identity_of(sk_X509_value(certs, 0), &identity) != KM_OK || !identity.is_workload)
-        return km_fail(error, KM_ERR_EXISTS,
-                       "%s is not from a JWT and was left as it is; use another directory", path);
+        return km_fail(
+            error, KM_ERR_EXISTS,
+            "%s is not from a JWT and was left as it is" KM_REMEDY "use another directory", path);
 
     *ret = identity;
     return KM_OK;
@@ -209,7 +215,7 @@ static bool list_tokens(struct workload *workload, const char *certificate)
         return false;
 
     if (km_token_file_write(certificate, reply->token_list, &error) != KM_OK)
-        km_log(KM_LOG_DEBUG, "cannot save the list of tokens: %s", error.reason);
+        km_log(KM_LOG_DEBUG, "cannot save the list of tokens: %s", KM_ERROR_TEXT(&error));
     return true;
 }
 
@@ -235,7 +241,8 @@ static enum km_err exchange(struct workload *workload, struct km_client_conf *co
     char path[PATH_MAX];
 
     if (is_variable && workload->is_jwt_spent) {
-        km_error_set(error, "%s has expired; restart with a new JWT, or use a file", conf->jwt);
+        km_error_set(error, "%s has expired" KM_REMEDY "restart with a new JWT, or use a file",
+                     conf->jwt);
         return KM_ERR_REFUSED;
     }
 
@@ -245,8 +252,7 @@ static enum km_err exchange(struct workload *workload, struct km_client_conf *co
 
     /* Other users must not choose which file is sent, and to whom. Root's timer sees theirs too. */
     if (workload_check_owner(workload->config, error) || workload_check_owner(conf->ca, error)) {
-        km_error_set(error, "%s; use files and a directory that only this user or root can change",
-                     error->reason);
+        km_error_advise(error, "use files and a directory that only this user or root can change");
         return KM_ERR_CONF;
     }
 
@@ -283,7 +289,7 @@ static enum km_err renew(struct workload *workload, bool is_forced, struct km_er
     }
 
     if (err != KM_OK)
-        km_error_set(error, "cannot exchange the JWT for a certificate: %s", error->reason);
+        km_error_amend(error, "cannot exchange the JWT for a certificate: %s", error->cause);
     return err;
 }
 
@@ -308,8 +314,8 @@ enum cli_exit workload_renew(const char *config, bool is_forced, struct km_ident
 
 static void warn_if_new(const struct km_error *error)
 {
-    if (error->reason[0] != '\0' && !cluster_is_same_error(error, &own.last_error))
-        km_log(KM_LOG_WARN, "%s", error->reason);
+    if (error->cause[0] != '\0' && !cluster_is_same_error(error, &own.last_error))
+        km_log(KM_LOG_WARN, "%s", KM_ERROR_TEXT(error));
     own.last_error = *error;
 }
 

@@ -35,7 +35,8 @@ enum cli_exit cli_start(void)
     if (km_log_open("keymoot", "stderr", KM_LOG_WARN) != KM_OK)
         return CLI_FAILED;
     if (OPENSSL_init_crypto(OPENSSL_INIT_NO_LOAD_CONFIG, NULL) != 1)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot initialize OpenSSL; check its installation");
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "cannot initialize OpenSSL" KM_REMEDY "check its installation");
 
     pin_init();
     return CLI_OK;

@@ -73,11 +73,12 @@ static CK_RV check_pair(EVP_PKEY *pkey, const Kml__Metadata *metadata, struct km
         return km_param_set_refuse_curve(error, CKR_CURVE_NOT_SUPPORTED, CKK_EC);
     if (!is_rsa && !param_set)
         return km_fail_rv(error, CKR_WRAPPED_KEY_INVALID,
-                          "the wrapped key has the unsupported type %s; see the mechanism list",
+                          "the wrapped key has the unsupported type %s" KM_REMEDY
+                          "see the mechanism list",
                           EVP_PKEY_get0_type_name(pkey));
     if ((is_rsa ? CKK_RSA : param_set->key_type) != metadata->key_type)
         return km_fail_rv(error, CKR_WRAPPED_KEY_INVALID,
-                          "CKA_KEY_TYPE does not match the wrapped %s key; correct it",
+                          "CKA_KEY_TYPE does not match the wrapped %s key" KM_REMEDY "correct it",
                           EVP_PKEY_get0_type_name(pkey));
 
     if (is_rsa)
@@ -124,16 +125,19 @@ static CK_RV import_private_key(Kml__Metadata *metadata, const struct km_secret 
     KM_CLEANUP(km_pkey_freep) EVP_PKEY *pkey = info ? km_x509_decode_private_key(info) : NULL;
 
     if (!info)
-        return km_fail_rv(error, CKR_WRAPPED_KEY_INVALID,
-                          "the wrapped key is not a PKCS#8 PrivateKeyInfo; check CKA_CLASS, or "
-                          "convert it with `openssl pkcs8 -topk8 -nocrypt -outform DER`");
+        return km_fail_rv(
+            error, CKR_WRAPPED_KEY_INVALID,
+            "the wrapped key is not a PKCS#8 PrivateKeyInfo" KM_REMEDY
+            "check CKA_CLASS, or convert it with `openssl pkcs8 -topk8 -nocrypt -outform DER`");
     if (!is_padded && !km_is_semiblock_padding(p, bytes->data + bytes->len))
         return km_fail_rv(error, CKR_WRAPPED_KEY_INVALID,
-                          "the wrapped PKCS#8 key is followed by other data; wrap only the key");
+                          "the wrapped PKCS#8 key is followed by other data" KM_REMEDY
+                          "wrap only the key");
     if (!pkey)
         return km_fail_rv(error, CKR_WRAPPED_KEY_INVALID,
                           "the wrapped PKCS#8 key is malformed, too long, or has an unsupported "
-                          "curve or algorithm, such as DSA; check it with `openssl pkey`");
+                          "curve or algorithm, such as DSA" KM_REMEDY
+                          "check it with `openssl pkey`");
 
     KM_TRY(check_pair(pkey, metadata, error));
     if (metadata->key_type == CKK_EC)

@@ -11,7 +11,7 @@
 #include <assert.h>
 #include <string.h>
 
-#define UNAVAILABLE "the key process is unavailable; see the server's log"
+#define UNAVAILABLE "the key process is unavailable" KM_REMEDY "see the server's log"
 
 /* Returns the reply, or NULL. */
 static Kmh__Reply *exchange(struct km_backend *backend, const Kmh__Request *request)
@@ -35,7 +35,7 @@ static enum km_backend_result finish(const Kmh__Request *request, Kmh__Reply *re
 
     enum km_backend_result result = (enum km_backend_result)reply->result;
     if (reply->reason[0] != '\0')
-        km_error_copy(error, reply->reason, reply->cause_len);
+        km_error_assign(error, reply->reason, reply->remedy);
     error->rv = reply->rv;
 
     if (result == KM_BE_OK && !km_child_reply_take_objects(reply, request, ret_objects))

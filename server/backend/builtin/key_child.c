@@ -73,8 +73,8 @@ void km_key_child_execute(struct km_backend *builtin, Kmh__Request *request,
         message->result = dispatch(builtin, request, ret);
 
     message->rv = ret->error.rv;
-    message->reason = ret->error.reason;
-    message->cause_len = ret->error.cause_len;
+    message->reason = ret->error.cause;
+    message->remedy = ret->error.remedy;
     message->objects = ret->object_list;
     while (message->n_objects < KM_REQUEST_DRAFTS_MAX &&
            ret->objects[message->n_objects].metadata.data)

@@ -44,8 +44,8 @@ static int run(void)
         return EXIT_FAILURE;
 
     reply.err = open_backend(first->conf, &builtin, &error);
-    reply.reason = error.reason;
-    reply.cause_len = error.cause_len;
+    reply.reason = error.cause;
+    reply.remedy = error.remedy;
     if (km_ipc_send(&control, &reply.base) != KM_OK || reply.err)
         return EXIT_FAILURE;
 

@@ -107,7 +107,7 @@ static enum km_err start(struct key_process *process, struct km_error *error)
     enum km_err err = (enum km_err)reply->err;
     process->awaits_hardware = err == KM_ERR_BUSY;
     if (err) {
-        km_error_copy(error, reply->reason, reply->cause_len);
+        km_error_assign(error, reply->reason, reply->remedy);
         process->retry_ms = km_now_ms() + RETRY_MS;
         stop(process);
     }
@@ -149,8 +149,8 @@ static bool take_channel(struct key_process *process, struct km_ipc_channel *ret
         if (km_now_ms() < process->retry_ms)
             return false;
         if (start(process, &error) != KM_OK) {
-            if (strcmp(error.reason, process->logged.reason) != 0)
-                km_log(KM_LOG_ERROR, "not serving: %s", error.reason);
+            if (strcmp(KM_ERROR_TEXT(&error), KM_ERROR_TEXT(&process->logged)) != 0)
+                km_log(KM_LOG_ERROR, "not serving: %s", KM_ERROR_TEXT(&error));
             process->logged = error;
             return false;
         }

@@ -253,9 +253,9 @@ static enum km_err open_and_test(struct program *program, struct km_error *error
 
     program->fd = -1;
     return km_fail(error, KM_ERR_IO,
-                   "cannot run %s: %s; install %s " PACKAGE_VERSION
+                   "cannot run %s: %s" KM_REMEDY "install %s " PACKAGE_VERSION
                    " in the same directory as keymootd",
-                   path, cause.reason, program->name);
+                   path, KM_ERROR_TEXT(&cause), program->name);
 }
 
 enum km_err km_key_program_open(int *ret_fd, struct km_error *error)

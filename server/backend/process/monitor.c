@@ -44,8 +44,8 @@ static bool send_result(struct km_ipc_channel *channel, enum km_err err, struct 
     Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
 
     reply.status = err;
-    reply.reason = error->reason;
-    reply.cause_len = error->cause_len;
+    reply.reason = error->cause;
+    reply.remedy = error->remedy;
     if (data)
         reply.data = km_bytes(data->data, data->len);
     return km_ipc_send(channel, &reply.base) == KM_OK;
@@ -175,11 +175,11 @@ static bool change_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *c
 
     if (err) {
         /* A reply to the operator is too short for the whole cause and its remedy. */
-        km_log(KM_LOG_WARN, "refusing a new master key: %s", error.reason);
-        error.reason[km_error_cause_len(&error)] = '\0';
+        km_log(KM_LOG_WARN, "refusing a new master key: %s", KM_ERROR_TEXT(&error));
         km_error_set(&error,
-                     "a restart would fail: %.160s; restart no server, and see this server's log",
-                     error.reason);
+                     "a restart would fail: %.160s" KM_REMEDY
+                     "restart no server, and see this server's log",
+                     error.cause);
     } else if (!is_test) {
         err = km_master_key_step(conf->master_keys, call->number, call->data, &result, &error);
     }
@@ -340,8 +340,8 @@ enum km_err km_monitor_start(const struct km_monitor_conf *settings, struct km_e
     if (pid < 0) {
         close(pair[0]);
         return km_fail(error, KM_ERR_IO,
-                       "cannot start the monitor process: %s; raise the limit of processes "
-                       "(`ulimit -u`)",
+                       "cannot start the monitor process: %s" KM_REMEDY
+                       "raise the limit of processes (`ulimit -u`)",
                        strerror(errno));
     }
 

@@ -117,7 +117,7 @@ static enum km_err call_about_key(Kmh__MonitorCall__Op op, unsigned number,
 
     enum km_err err = (enum km_err)reply->status;
     if (err)
-        km_error_copy(error, reply->reason, reply->cause_len);
+        km_error_assign(error, reply->reason, reply->remedy);
     else if (ret && km_secret_new_from(ret, reply->data.data, reply->data.len) != KM_OK)
         err = km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
 
@@ -158,7 +158,7 @@ enum km_err km_monitor_request_restart_check(const atomic_bool *is_stopping, str
     if (err)
         return km_fail(error, KM_ERR_IO, "the monitor process does not answer");
 
-    km_error_copy(error, result->reason, result->cause_len);
+    km_error_assign(error, result->reason, result->remedy);
     return (enum km_err)result->status;
 }
 

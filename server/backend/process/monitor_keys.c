@@ -175,7 +175,7 @@ void km_monitor_protect_tls_key(const struct km_monitor_conf *conf)
 
         if (!has_warned)
             km_log(KM_LOG_WARN, "the TLS key is not encrypted yet: %s; run `keymoot doctor`",
-                   error.reason);
+                   KM_ERROR_TEXT(&error));
         has_warned = true;
         sleep(PROTECT_RETRY_S);
     }

@@ -63,8 +63,8 @@ static bool tolerate(const struct km_hsm_conf *conf, const char *part, struct km
         km_log(KM_LOG_WARN, "the HSM's library runs without %s: %s", part, strerror(errno));
     else
         km_error_set(error,
-                     "cannot confine the HSM's library with %s: %s; enable it, or set sandbox = "
-                     "optional in [hsm]",
+                     "cannot confine the HSM's library with %s: %s" KM_REMEDY
+                     "enable it, or set sandbox = optional in [hsm]",
                      part, strerror(errno));
     return conf->is_sandbox_optional;
 }

@@ -485,7 +485,7 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
     event->rule = call->access.rule ? call->access.rule : call->access.allowing_rule;
     event->is_denied = call->access.rule != NULL;
     event->would_deny = call->access.would_deny;
-    event->reason = call->error.reason;
+    event->reason = call->reason;
     event->budget = is_mandatory ? KM_AUDIT_BUDGET_NONE : budget_of(call);
     event->may_summarize = may_summarize(call);
     event->wait = call->context == KM_CONTEXT_BLOCKING && km_call_waits_for_audit(call)

@@ -162,7 +162,7 @@ enum km_flow km_call_try(struct km_call *call, const Kml__Command *command, stru
     if (km_store_try(call->service->store, &attributed, ret))
         return KM_FLOW_CONTINUE;
     if (ret->error.rv == CKR_FUNCTION_REJECTED)
-        return km_call_conflict(call, ret->error.reason);
+        return km_call_conflict(call, KM_ERROR_TEXT(&ret->error));
     return km_call_fail(call, &ret->error);
 }
 
@@ -211,7 +211,7 @@ enum km_flow km_call_load_policy(struct km_call *call)
 
     const struct km_policies *policies = km_policy_cache_get(call->service, &call->error);
     if (!policies)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, KM_ERROR_TEXT(&call->error));
     KM_CHECK_MEMORY(call, km_call_own_policy(call, policies));
 
     call->policies = policies;

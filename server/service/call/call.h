@@ -15,6 +15,8 @@
 #include "server/service/state/policy_cache.h"
 #include "server/store/store.h"
 
+#define KM_REPLY_REASON_MAX 240 /* bytes, including the terminating NUL */
+
 /* The most objects that one request creates: the keys of an SP 800-108 derivation. */
 #define KM_DRAFTS_MAX 16
 #define KM_CALL_ARGS_MAX 12
@@ -193,7 +195,8 @@ struct km_call {
     Kmw__Reply out;
 
     /* The memory of the call and of its reply: */
-    struct km_error error; /* holds out.reason */
+    struct km_error error;
+    char reason[KM_REPLY_REASON_MAX]; /* the text of `error`, for out.reason and out.remedy */
     struct km_cleanup *cleanups;
     uint8_t *packed; /* `out`, encoded in the arena */
     size_t packed_len;

@@ -82,9 +82,10 @@ static enum km_flow deny(struct km_call *call, const char *rule, const char *rea
 
 static enum km_flow deny_ended(struct km_call *call)
 {
-    return deny(call, KM_RULE_NOT_ENROLLED,
-                "this certificate has ended with its rule, its issuer's key or its master key; "
-                "exchange a new JWT");
+    return deny(
+        call, KM_RULE_NOT_ENROLLED,
+        "this certificate has ended with its rule, its issuer's key or its master key" KM_REMEDY
+        "exchange a new JWT");
 }
 
 bool km_caller_is_approver(const struct km_call *call)
@@ -99,10 +100,10 @@ enum km_flow km_caller_deny_suspended(struct km_call *call)
     if (km_caller_is_approver(call))
         return deny(call, "suspended",
                     "this officer is suspended, and can only approve changes and ask for votes to "
-                    "resume or revoke an identity; see `keymoot identity list`");
+                    "resume or revoke an identity" KM_REMEDY "see `keymoot identity list`");
     return deny(call, "suspended",
-                "this identity or its issuer is suspended; an officer sees why in `keymoot "
-                "identity list`, and can resume it");
+                "this identity or its issuer is suspended" KM_REMEDY
+                "an officer sees why in `keymoot identity list`, and can resume it");
 }
 
 /* The result tells the gateway to close the connection, and so differs from that for its own
@@ -114,15 +115,16 @@ static enum km_flow check_kmip_client(struct km_call *call)
 
     if (standing == KM_STANDING_SUSPENDED) {
         denial.rule = "suspended";
-        denial.reason = "this client is suspended; an officer sees why in `keymoot identity list`";
+        denial.reason =
+            "this client is suspended" KM_REMEDY "an officer sees why in `keymoot identity list`";
     } else if (standing != KM_STANDING_ACTIVE) {
         denial.rule = "revoked";
-        denial.reason =
-            "this certificate is revoked; an officer sees why in `keymoot identity list`";
+        denial.reason = "this certificate is revoked" KM_REMEDY
+                        "an officer sees why in `keymoot identity list`";
     } else if (km_call_time_ms(call) / 1000 > (uint64_t)call->identity->not_after) {
         denial.rule = "not-admitted";
-        denial.reason = "this client's admission has expired; an officer admits a new certificate "
-                        "with `keymoot identity invite`";
+        denial.reason = "this client's admission has expired" KM_REMEDY
+                        "an officer admits a new certificate with `keymoot identity invite`";
     }
 
     return denial.rule ? km_call_deny(call, &denial) : KM_FLOW_CONTINUE;
@@ -167,11 +169,13 @@ enum km_flow km_caller_check_standing(struct km_call *call)
 
     case KM_STANDING_REVOKED:
         if (call->identity->is_workload)
-            return deny(call, "revoked",
-                        "this workload's JWT, name or issuer is revoked; try a new JWT in a "
-                        "minute, or ask an officer to look in `keymoot identity list`");
+            return deny(
+                call, "revoked",
+                "this workload's JWT, name or issuer is revoked" KM_REMEDY
+                "try a new JWT in a minute, or ask an officer to look in `keymoot identity list`");
         return deny(call, "revoked",
-                    "this certificate is revoked; an officer sees why in `keymoot identity list`");
+                    "this certificate is revoked" KM_REMEDY
+                    "an officer sees why in `keymoot identity list`");
 
     default:
         if (!has_lease) /* the store may lack the enrollment */
@@ -180,9 +184,10 @@ enum km_flow km_caller_check_standing(struct km_call *call)
             return km_call_busy(call, "this server must first fetch the keys of the JWT's issuer");
         if (call->identity->is_workload)
             return deny_ended(call);
-        return deny(call, KM_RULE_NOT_ENROLLED,
-                    "this key is not enrolled, or its invitation has expired or was withdrawn; ask "
-                    "for a new invitation");
+        return deny(
+            call, KM_RULE_NOT_ENROLLED,
+            "this key is not enrolled, or its invitation has expired or was withdrawn" KM_REMEDY
+            "ask for a new invitation");
     }
 }
 

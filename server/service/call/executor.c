@@ -123,15 +123,14 @@ enum km_err km_executor_submit(struct km_executor *executor, struct km_work *wor
 {
     if (!km_fair_share_acquire(executor->entries, work->identity, 1))
         return km_fail(error, KM_ERR_BUSY,
-                       "this identity's share of the request queue (queue_max) is full; send fewer "
-                       "requests at once");
+                       "this identity's share of the request queue (queue_max) is full" KM_REMEDY
+                       "send fewer requests at once");
 
     if (!km_fair_share_acquire(executor->memory, work->identity, work->bytes)) {
         km_fair_share_release(executor->entries, work->identity, 1);
-        return km_fail(
-            error, KM_ERR_BUSY,
-            "this identity's share of the memory for queued requests is full; send fewer large "
-            "requests at once");
+        return km_fail(error, KM_ERR_BUSY,
+                       "this identity's share of the memory for queued requests is full" KM_REMEDY
+                       "send fewer large requests at once");
     }
 
     work->executor = executor;

@@ -17,6 +17,8 @@
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
+#include <string.h>
+#include <sys/param.h>
 
 static Kmw__Reply__Failure failure_of(CK_RV rv)
 {
@@ -41,17 +43,22 @@ static Kmw__Reply__Failure failure_of(CK_RV rv)
 static enum km_flow set_result(struct km_call *call, Kmw__Reply__Verdict verdict, CK_RV rv,
                                const struct km_error *error)
 {
-    km_error_copy(&call->error, error->reason, error->cause_len);
-    call->error.reason[KM_REPLY_REASON_MAX - 1] = '\0';
+    km_error_copy(&call->error, error);
 
-    const char *remedy = km_error_remedy(&call->error);
+    /* The reply's reason is the whole text, and its remedy the end of that. */
+    char text[KM_ERROR_TEXT_MAX];
+    size_t len = strnlen(km_error_text(&call->error, text), sizeof(call->reason) - 1);
+    size_t remedy_at = km_error_remedy(error) ? strlen(text) - strlen(error->remedy) : len;
+
+    memcpy(call->reason, text, len);
+    call->reason[len] = '\0';
 
     /* A later stage may replace an earlier result, so set every field. */
     call->out.verdict = verdict;
     call->out.rv = rv;
     call->out.failure = failure_of(rv);
-    call->out.reason = call->error.reason;
-    call->out.remedy = (char *)(remedy ? remedy : "");
+    call->out.reason = call->reason;
+    call->out.remedy = call->reason + MIN(remedy_at, len);
     call->out.rule = (char *)"";
     call->out.approval_id = 0;
     if (rv != CKR_OK || verdict != KMW__REPLY__VERDICT__ANSWER)
@@ -79,7 +86,7 @@ enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *format, ...)
 
 enum km_flow km_call_result(struct km_call *call, CK_RV rv, const Kml__Result *result)
 {
-    km_error_copy(&call->error, result->reason, result->cause_len);
+    km_store_result_error(result, &call->error);
     return km_call_error(call, rv, &call->error);
 }
 
@@ -105,7 +112,7 @@ enum km_flow km_call_login_ended(struct km_call *call, const struct km_error *er
 
 enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, const char *reason)
 {
-    km_error_copy(&call->error, reason, 0 /* no remedy, because the client retries */);
+    km_error_assign(&call->error, reason, "" /* no remedy, because the client retries */);
     return set_result(call, verdict,
                       verdict == KMW__REPLY__VERDICT__ANSWER ? CKR_OK : CKR_DEVICE_ERROR,
                       &call->error);
@@ -162,19 +169,19 @@ enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what
 
     switch (err) {
     case KM_ERR_UNDECIDED:
-        return km_call_verdict(call, KMW__REPLY__VERDICT__UNDECIDED, error.reason);
+        return km_call_verdict(call, KMW__REPLY__VERDICT__UNDECIDED, KM_ERROR_TEXT(&error));
     case KM_ERR_BUSY:
-        return km_call_busy(call, error.reason);
+        return km_call_busy(call, KM_ERROR_TEXT(&error));
     case KM_ERR_VERSION: /* the command needs a higher feature level */
         return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED,
-                          "the cluster's feature level is too low for this request; run `keymoot "
-                          "cluster upgrade`");
+                          "the cluster's feature level is too low for this request" KM_REMEDY
+                          "run `keymoot cluster upgrade`");
     case KM_ERR_NOT_LEADER:
     case KM_ERR_NO_LEASE:
     case KM_ERR_CLOSED:
     case KM_ERR_TIMEOUT:
     case KM_ERR_NOMEM: /* another server may have enough */
-        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, KM_ERROR_TEXT(&error));
     default:
         return km_call_error(call, km_err_rv(err), &error);
     }
@@ -204,9 +211,9 @@ enum km_flow km_call_deny_with(struct km_call *call, const struct km_decision *d
                                struct km_error *error)
 {
     if (decision->subject)
-        km_error_set(error, "%s %s", error->reason, decision->subject);
+        km_error_amend(error, "%s %s", error->cause, decision->subject);
     if (decision->advice)
-        km_error_set(error, "%s; %s", error->reason, decision->advice);
+        km_error_advise(error, "%s", decision->advice);
 
     enum km_flow flow = km_call_error(call, decision->rv, error);
 
@@ -270,8 +277,8 @@ static const char *refusal_reason(CK_RV rv)
 static struct km_error *reason_or(struct km_call *call, const struct km_error *error,
                                   const char *fallback)
 {
-    if (error && error->reason[0] != '\0')
-        km_error_copy(&call->error, error->reason, error->cause_len);
+    if (error && error->cause[0] != '\0')
+        km_error_copy(&call->error, error);
     else
         km_error_set_constant(&call->error, fallback);
     return &call->error;
@@ -283,8 +290,8 @@ static enum km_flow report_hsm_refusal(struct km_call *call, struct km_error *er
     const char *name = call->service->conf.server_name;
 
     KM_LOG_LIMITED(KM_LOG_ERROR, "%s: %.300s (request %016" PRIx64 ")", call->row->name,
-                   error->reason, call->in->id);
-    km_error_set(error, "server %s: %s", name ? name : "?", error->reason);
+                   KM_ERROR_TEXT(error), call->in->id);
+    km_error_amend(error, "server %s: %s", name ? name : "?", error->cause);
     call->out.lacks_key = true;
     return set_result(call, KMW__REPLY__VERDICT__RETRY_OTHER, CKR_FUNCTION_FAILED, error);
 }
@@ -292,8 +299,8 @@ static enum km_flow report_hsm_refusal(struct km_call *call, struct km_error *er
 static const char *why_no_hsm(const struct km_call *call)
 {
     return call->service->conf.is_hsm_for_master_key
-               ? "this server's HSM only encrypts the master key, but the cluster has a key set; "
-                 "see Changing the mode in docs/reference/hsm.md"
+               ? "this server's HSM only encrypts the master key, but the cluster has a key "
+                 "set" KM_REMEDY "see Changing the mode in docs/reference/hsm.md"
                : "this server has no working HSM";
 }
 
@@ -326,12 +333,10 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
             return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
                               "the back end cannot load the session key");
 
-        KM_LOG_LIMITED(
-            KM_LOG_ERROR, "%s: %.300s (request %016" PRIx64 ")", call->row->name,
-            reason_or(call, error,
-                      "a stored key's seal does not fit its record, or the master key is wrong")
-                ->reason,
-            call->in->id);
+        reason_or(call, error,
+                  "a stored key's seal does not fit its record, or the master key is wrong");
+        KM_LOG_LIMITED(KM_LOG_ERROR, "%s: %.300s (request %016" PRIx64 ")", call->row->name,
+                       KM_ERROR_TEXT(&call->error), call->in->id);
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
                                "this server cannot open the key");
     case KM_BE_RETRY_OTHER:

@@ -10,8 +10,6 @@
 #include "server/policy/decision.h"
 #include "server/service/call/op_table.h"
 
-#define KM_REPLY_REASON_MAX 240 /* bytes, including the terminating NUL */
-
 /* Replies with the return value `rv` for the application, and a reason as from km_error_set.
  * `format` may be NULL. */
 enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *format, ...)

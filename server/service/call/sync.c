@@ -19,7 +19,7 @@ enum km_flow km_call_no_lease(struct km_call *call)
 
     call->out.lacks_majority = km_replica_has_lost_quorum(replica);
     km_replica_explain_no_lease(replica, &error);
-    return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
+    return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, KM_ERROR_TEXT(&error));
 }
 
 enum km_flow km_call_require_quorum(struct km_call *call)

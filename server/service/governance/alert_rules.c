@@ -44,8 +44,8 @@ enum km_flow km_alerts_check_block(struct km_call *call)
 
     struct km_error error = {0};
     km_error_set(&error,
-                 "alert rule %s has blocked this identity; an officer must run `keymoot alerts "
-                 "clear`",
+                 "alert rule %s has blocked this identity" KM_REMEDY
+                 "an officer must run `keymoot alerts clear`",
                  call->access.blocking_rule);
 
     return km_call_deny_with(call,

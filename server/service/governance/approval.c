@@ -145,7 +145,7 @@ static enum km_flow propose(struct km_call *call, const struct km_subject *subje
     if (result->rv == CKR_OK)
         return KM_FLOW_CONTINUE;
 
-    km_error_copy(&call->error, result->reason, result->cause_len);
+    km_store_result_error(result, &call->error);
     return refuse(call, subject->approval.rules[0], &call->error, NULL);
 }
 
@@ -195,8 +195,8 @@ static enum km_flow ask_for_votes(struct km_call *call, const Kml__Approval *app
 
     snprintf(id, sizeof(id), "%016" PRIx64, approval->id);
     km_error_set(&error,
-                 "approval %s is pending (%u of %u votes); officers can run `keymoot approval "
-                 "approve %s`; then repeat this",
+                 "approval %s is pending (%u of %u votes)" KM_REMEDY
+                 "officers can run `keymoot approval approve %s`; then repeat this",
                  id, km_quorum_count(call, rule, approval), km_quorum_need(call, rule, approval),
                  id);
 

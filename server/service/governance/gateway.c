@@ -78,8 +78,8 @@ static enum km_flow refuse_stranger(struct km_call *call, const struct km_identi
     const struct km_decision denial = {
         .rv = CKR_USER_TYPE_INVALID,
         .rule = "not-admitted",
-        .reason = "this certificate is not admitted to the token; an officer admits it with "
-                  "`keymoot identity invite`",
+        .reason = "this certificate is not admitted to the token" KM_REMEDY
+                  "an officer admits it with `keymoot identity invite`",
     };
     char *address = km_call_alloc(call, KM_ADDRESS_TEXT_MAX, 1);
 

@@ -122,9 +122,10 @@ enum km_flow km_call_check_stored_policy(struct km_call *call)
     if (!err)
         return KM_FLOW_CONTINUE;
 
-    km_error_set(&error,
-                 "an officer must first correct the policy in force with `keymoot policy apply`%s: "
-                 "%s",
-                 hint, error.reason);
+    km_error_amend(
+        &error,
+        "an officer must first correct the policy in force with `keymoot policy apply`%s: "
+        "%s",
+        hint, error.cause);
     return km_call_error(call, CKR_ARGUMENTS_BAD, &error);
 }

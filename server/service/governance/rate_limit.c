@@ -79,7 +79,8 @@ static enum km_flow deny(struct km_call *call, const struct km_rate_limit *limit
     char period[KM_DURATION_TEXT_MAX];
 
     km_error_set(&error,
-                 "this identity is over its rate limit of %" PRIu64 " in %s; try again later",
+                 "this identity is over its rate limit of %" PRIu64 " in %s" KM_REMEDY
+                 "try again later",
                  limit->count, km_duration_text(limit->period_ms, period));
     return refuse(call, limit->id, &error);
 }
@@ -154,7 +155,7 @@ static enum km_flow limit_emergencies(struct km_call *call)
     if (has_space || km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK)
         return KM_FLOW_CONTINUE;
 
-    return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
+    return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, KM_ERROR_TEXT(&error));
 }
 
 enum km_flow km_rate_limit_check_audit_share(struct km_call *call)
@@ -177,9 +178,8 @@ enum km_flow km_rate_limit_check_audit_share(struct km_call *call)
     if (is_urgent && km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK)
         return KM_FLOW_CONTINUE;
 
-    km_error_set(&call->error,
-                 "this identity has written its share of the audit log; try again later, or "
-                 "raise `audit.quota` in the policy");
+    km_error_set(&call->error, "this identity has written its share of the audit log" KM_REMEDY
+                               "try again later, or raise `audit.quota` in the policy");
     return refuse(call, "audit-share", &call->error);
 }
 

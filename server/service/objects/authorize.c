@@ -118,18 +118,20 @@ static enum km_flow check_imported_version(struct km_call *call, const Kml__Meta
     /* A state outlasts its object, and would disable the key that gets this version. */
     if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the token has suspended or revoked this value; import another one");
+                          "the token has suspended or revoked this value" KM_REMEDY
+                          "import another one");
 
     /* Generated versions, also the replacement of a compromised one, inherit the size. */
     const Kml__Metadata *current = km_call_key(call, KM_KEY_MAIN);
     if (size_of(version) == size_of(current) &&
         km_metadata_param_set(version) != km_metadata_param_set(current))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the value has another curve or parameter set; import it as a new key");
+                          "the value has another curve or parameter set" KM_REMEDY
+                          "import it as a new key");
     if (size_of(version) < size_of(current))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the value is shorter than the key's current version; check the input, "
-                          "or import it as a new key");
+                          "the value is shorter than the key's current version" KM_REMEDY
+                          "check the input, or import it as a new key");
 
     return KM_FLOW_CONTINUE;
 }
@@ -167,7 +169,8 @@ static enum km_flow check_repetition(struct km_call *call, const Kml__Metadata *
         /* The key may come from an earlier attempt at this request. */
         KM_STEP(km_change_replay(call));
         return km_call_refuse(call, KM_FAILURE(CONFLICT), CKR_KEY_NOT_NEEDED,
-                              "the token already has this key, with this label; use that key");
+                              "the token already has this key, with this label" KM_REMEDY
+                              "use that key");
     }
 
     return KM_FLOW_CONTINUE;

@@ -385,8 +385,8 @@ static enum km_flow draft_new(struct km_call *call, const Kmw__Template *templat
         km_metadata_is_secret_or_private_key(metadata) && !cluster_has_hsms(call->service))
         return km_call_rv(call, CKR_FUNCTION_FAILED,
                           "the policy demands an HSM for this token's keys, but the HSMs only "
-                          "encrypt the master key; remove `backend: hsm` from the policy, or "
-                          "change `mode` in [hsm]");
+                          "encrypt the master key" KM_REMEDY
+                          "remove `backend: hsm` from the policy, or change `mode` in [hsm]");
 
     KM_STEP(check_memory(call, km_metadata_string(&metadata->backend, backend)));
     if (phase != KM_PHASE_ADOPT && km_lineage_is_protected(metadata))
@@ -411,7 +411,8 @@ enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *templ
     /* A full template may have lost an attribute, such as the one that ties a pair together. */
     if (template->n_attrs == KM_ATTRS_MAX)
         return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
-                          "the new version has too many attributes; give each only once");
+                          "the new version has too many attributes" KM_REMEDY
+                          "give each only once");
 
     /* A readable key is never in an HSM, but its class may make its successor sensitive. */
     if (!km_lineage_is_protected(previous))
@@ -493,11 +494,11 @@ static enum km_flow impose(struct km_call *call, const struct km_resolved_object
         if (!given && merged->n_attrs < KM_ATTRS_MAX)
             merged->attrs[merged->n_attrs++] = imposed->attrs[i];
         else if (!given || !km_bytes_equal(given->value, imposed->attrs[i]->value))
-            return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
-                              "the template contradicts the one that the key imposes, in %s; "
-                              "leave that attribute out, or use a key without %s, as from "
-                              "--readable-results",
-                              km_attr_name(imposed->attrs[i]->type), km_attr_name(type));
+            return km_call_rv(
+                call, CKR_TEMPLATE_INCONSISTENT,
+                "the template contradicts the one that the key imposes, in %s" KM_REMEDY
+                "leave that attribute out, or use a key without %s, as from --readable-results",
+                km_attr_name(imposed->attrs[i]->type), km_attr_name(type));
     }
 
     return KM_FLOW_CONTINUE;
@@ -588,8 +589,8 @@ static enum km_flow draft_changed(struct km_call *call, change_fn *change,
     if (!km_metadata_same_value(km_call_key(call, KM_KEY_MAIN), metadata, CKA_LABEL) &&
         km_draft_leaves_namespace(metadata))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "a KMIP client's key cannot move to another namespace; have a client of "
-                          "that namespace register its value");
+                          "a KMIP client's key cannot move to another namespace" KM_REMEDY
+                          "have a client of that namespace register its value");
 
     if (km_template_take_secrets(metadata, &call->prepared.secrets, &call->prepared.n_secrets) !=
         CKR_OK)

@@ -63,11 +63,11 @@ static enum km_flow check_on_other_hsms(struct km_call *call, const Kml__Object 
     if (check.is_enough)
         return KM_FLOW_CONTINUE;
 
-    km_error_set(&check.error, "the new key works on %u of the %u HSMs required (min_hsms): %s",
-                 check.hsms.n, rule.min_hsms, check.error.reason);
+    km_error_amend(&check.error, "the new key works on %u of the %u HSMs required (min_hsms): %s",
+                   check.hsms.n, rule.min_hsms, check.error.cause);
     if (check.refusing == check.unable)
         return km_call_error(call, CKR_FUNCTION_FAILED, &check.error);
-    return km_call_busy(call, check.error.reason);
+    return km_call_busy(call, KM_ERROR_TEXT(&check.error));
 }
 
 /* A key that no other HSM can use would be lost with this one. If no other server has an HSM,
@@ -188,7 +188,7 @@ static void destroy_key(struct km_service *service, const Kml__Object *object)
         KM_LOG_LIMITED(KM_LOG_WARN,
                        "an unused key may stay in this server's HSM until `keymoot hsm orphans "
                        "--destroy`: %s",
-                       error.reason);
+                       KM_ERROR_TEXT(&error));
 }
 
 void km_hsm_destroy_removed(struct km_service *service, const struct km_object *object)

@@ -91,7 +91,8 @@ static void explain_secret(struct km_store *store, const struct km_resolved_obje
     else if (secret->policy_object.restrictions != 0)
         km_error_set(ret, "the schedule skips a secret whose current version is not active");
     else if (!km_metadata_find(secret->policy_object.metadata, CKA_KEYMOOT_FORMAT))
-        km_error_set(ret, "the cluster did not generate the secret; use `keymoot secret put`");
+        km_error_set(ret, "the cluster did not generate the secret" KM_REMEDY
+                          "use `keymoot secret put`");
 }
 
 enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *object,
@@ -118,7 +119,8 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
     if (rotation.pending.stored &&
         !km_lineage_is_generated(rotation.pending.policy_object.metadata))
         km_error_set(ret,
-                     "the imported version %u is waiting; unless you trust its source, revoke it",
+                     "the imported version %u is waiting" KM_REMEDY
+                     "unless you trust its source, revoke it",
                      pending->number);
     else if (rotation.pending.stored && pending->awaits_backup)
         km_error_set(ret, "version %u waits for `keymoot backup create`", pending->number);
@@ -130,7 +132,8 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
         km_error_set(ret, "the schedule skips a key whose current version is not active");
     else if (!km_algorithm_complies(call->policy, rotation.class,
                                     rotation.model.policy_object.metadata, now_ms, NULL))
-        km_error_set(ret, "the policy allows no new keys of this algorithm; create another key");
+        km_error_set(ret, "the policy allows no new keys of this algorithm" KM_REMEDY
+                          "create another key");
     else
         km_rotation_check(call, &rotation, KM_ROTATION_NONE, ret);
 
@@ -165,7 +168,8 @@ static enum km_flow put_compliance(struct km_call *call, const struct km_object 
 
     info->retires_ms = km_algorithm_retires_ms(call->policy, class, metadata, now_ms);
     if (!km_algorithm_complies(call->policy, class, metadata, now_ms, &violation))
-        KM_STEP(copy_text(call, violation.reason, &info->violations[info->n_violations++]));
+        KM_STEP(
+            copy_text(call, KM_ERROR_TEXT(&violation), &info->violations[info->n_violations++]));
 
     if (km_rotation_due_ms(class, info->created_ms, now_ms) == 0) /* the class has no schedule */
         return KM_FLOW_CONTINUE;
@@ -177,9 +181,9 @@ static enum km_flow put_compliance(struct km_call *call, const struct km_object 
 
     info->retires_ms = 0;
     KM_STEP(km_explain_rotation(call, object, &cause));
-    km_error_set(&violation, "rotation is overdue%s%s", cause.reason[0] != '\0' ? ": " : "",
-                 cause.reason);
-    return copy_text(call, violation.reason, &info->violations[info->n_violations++]);
+    km_error_set(&violation, "rotation is overdue%s%s", cause.cause[0] != '\0' ? ": " : "",
+                 KM_ERROR_TEXT(&cause));
+    return copy_text(call, KM_ERROR_TEXT(&violation), &info->violations[info->n_violations++]);
 }
 
 /* --- objects --- */

@@ -99,7 +99,8 @@ enum km_flow km_kmip_check_new_key(struct km_call *call, const Kml__Metadata *dr
     if (km_kmip_id_from_hex(name_space, uid, &other) &&
         namespace_has_id(call, km_bytes(other.data, other.len)))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the namespace has a key with this identifier; use another namespace");
+                          "the namespace has a key with this identifier" KM_REMEDY
+                          "use another namespace");
     return KM_FLOW_CONTINUE;
 }
 

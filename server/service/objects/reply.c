@@ -122,9 +122,9 @@ enum km_flow km_reply_session_object(struct km_call *call, const Kml__Metadata *
 static enum km_flow reply_if_visible(struct km_call *call, const struct km_resolved_object *object)
 {
     if (!km_call_may(call, KM_OPERATION_OBJECT_SEE, &object->policy_object))
-        return km_call_rv(
-            call, CKR_USER_NOT_LOGGED_IN,
-            "the change was made, but the login has ended; log in and find the object");
+        return km_call_rv(call, CKR_USER_NOT_LOGGED_IN,
+                          "the change was made, but the login has ended" KM_REMEDY
+                          "log in and find the object");
 
     if (object->stored)
         return km_reply_object(call, &object->policy_object, NULL);

@@ -121,8 +121,9 @@ static void resolve_waiver(struct km_call *call, struct km_error *error)
 
     call->resolved.has_ticket = km_resolve_is_pin_waived(call, &call->resolved.token);
     if (!call->resolved.has_ticket) {
-        km_error_set(error, "the policy does not waive this token's PIN for this certificate; log "
-                            "in with the PIN, or ask an officer to check without_pin");
+        km_error_set(error,
+                     "the policy does not waive this token's PIN for this certificate" KM_REMEDY
+                     "log in with the PIN, or ask an officer to check without_pin");
         return;
     }
 
@@ -146,8 +147,9 @@ static bool has_login_expired(const struct km_call *call, struct km_error *error
     if (max_age_ms == 0 || km_call_time_ms(call) < call->resolved.ticket.issued_ms + max_age_ms)
         return false;
 
-    km_error_set(error, "the login is older than the policy's login_max_age of %s; log in again",
-                 km_duration_text(max_age_ms, max_age));
+    km_error_set(
+        error, "the login is older than the policy's login_max_age of %s" KM_REMEDY "log in again",
+        km_duration_text(max_age_ms, max_age));
     return true;
 }
 
@@ -174,7 +176,8 @@ static enum km_err verify_ticket(struct km_call *call)
 
 enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)
 {
-    static const char forged[] = "the ticket was not issued by this cluster; log in again";
+    static const char forged[] =
+        "the ticket was not issued by this cluster" KM_REMEDY "log in again";
     const ProtobufCBinaryData *data = &call->in->ticket;
     bool is_ahead;
 
@@ -225,7 +228,7 @@ enum km_flow km_recheck_login(struct km_call *call)
         return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "the token no longer exists");
     if (call->resolved.has_ticket && !is_still_logged_in(call))
         return km_call_login_ended(
-            call, &(struct km_error){.reason = "the login ended during the request"});
+            call, &(struct km_error){.cause = "the login ended during the request"});
 
     return KM_FLOW_CONTINUE;
 }
@@ -360,7 +363,8 @@ static enum km_flow resolve_visible(struct km_call *call, const ProtobufCBinaryD
         if (decision.rv == CKR_OK && km_call_rejects_key(call, ret->policy_object.metadata))
             return km_call_rv(call, CKR_KEY_FUNCTION_NOT_PERMITTED,
                               "the key lacks CKA_PRIVATE, so a client without the PIN may have "
-                              "created it; if you trust it, use it through the PKCS#11 module");
+                              "created it" KM_REMEDY
+                              "if you trust it, use it through the PKCS#11 module");
         if (decision.rv == CKR_OK)
             return KM_FLOW_CONTINUE;
 
@@ -376,7 +380,8 @@ static enum km_flow resolve_visible(struct km_call *call, const ProtobufCBinaryD
 
     if (call->parsed.n_listed > 0) /* only administrators list keys, and they do not log in */
         return km_call_rv(call, invalid,
-                          "the token has no such object; name the key by its fingerprint");
+                          "the token has no such object" KM_REMEDY
+                          "name the key by its fingerprint");
     if (version > 0)
         return km_call_rv(call, invalid,
                           "there is no such key or version, or this login may not see it");
@@ -530,7 +535,7 @@ static enum km_flow check_key_set(struct km_call *call, const Kml__Object *recor
         return KM_FLOW_CONTINUE;
 
     return km_call_rv(call, invalid,
-                      "the session key's HSM key set was retired; create the key again");
+                      "the session key's HSM key set was retired" KM_REMEDY "create the key again");
 }
 
 static bool is_fingerprint_active(const struct km_call *call, struct km_fingerprint fingerprint)
@@ -725,8 +730,8 @@ enum km_flow km_confine_outdated_keys(struct km_call *call)
     if (!has_outdated || n_objects == 1)
         return KM_FLOW_CONTINUE;
     return km_call_rv(call, CKR_FUNCTION_REJECTED,
-                      "a session key from before a master key rotation cannot be used with "
-                      "another key or create a token object; create the session key again");
+                      "a session key from before a master key rotation cannot be used with another "
+                      "key or create a token object" KM_REMEDY "create the session key again");
 }
 
 static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_object *key,

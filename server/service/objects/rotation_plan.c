@@ -123,12 +123,12 @@ static bool choose_mode(const struct km_call *call, struct km_rotation *rotation
 
     rotation->mode = mode;
     if (wanted != KM_ROTATION_NONE && wanted != mode) {
-        km_error_set(error, "%s the mode %s; leave out --mode", source, name);
+        km_error_set(error, "%s the mode %s" KM_REMEDY "leave out --mode", source, name);
         return false;
     }
 
     if (refusal)
-        km_error_set(error, "%s rotation is unsafe: %s; %s", name, refusal, remedy);
+        km_error_set(error, "%s rotation is unsafe: %s" KM_REMEDY "%s", name, refusal, remedy);
     return !refusal;
 }
 
@@ -139,15 +139,16 @@ bool km_rotation_check(const struct km_call *call, struct km_rotation *rotation,
     const Kml__Series *series = rotation->series;
 
     if (km_metadata_find(key, CKA_KEYMOOT_KMIP)) {
-        km_error_set(error, "a KMIP key keeps its value, because its clients know no versions; "
-                            "have the client change to a new key, and then revoke this one");
+        km_error_set(error,
+                     "a KMIP key keeps its value, because its clients know no versions" KM_REMEDY
+                     "have the client change to a new key, and then revoke this one");
         return false;
     }
 
     /* Later versions inherit the limits of an imported one, even if they are generated. */
     if (call->parsed.operation == KM_OPERATION_VERSION_IMPORT && km_lineage_is_kek(key)) {
         km_error_set(error, "with an imported version, this key-encryption key could no longer "
-                            "protect sensitive keys; import the value as a new key");
+                            "protect sensitive keys" KM_REMEDY "import the value as a new key");
         return false;
     }
 
@@ -156,16 +157,17 @@ bool km_rotation_check(const struct km_call *call, struct km_rotation *rotation,
 
     if (km_series_count(series) >= km_series_limit(series->mode)) {
         km_error_set(error,
-                     "the key has reached the limit of %zu versions; destroy versions that no data "
-                     "needs any more, or create a new key",
+                     "the key has reached the limit of %zu versions" KM_REMEDY
+                     "destroy versions that no data needs any more, or create a new key",
                      km_series_limit(series->mode));
         return false;
     }
 
     if (!km_attr_is_within_dates(NULL, km_metadata_value(key, CKA_END_DATE), km_call_time_ms(call),
                                  true /* applies_protection */)) {
-        km_error_set(error, "a new version would have the key's CKA_END_DATE, which has passed; "
-                            "change that date, or create a new key");
+        km_error_set(error,
+                     "a new version would have the key's CKA_END_DATE, which has passed" KM_REMEDY
+                     "change that date, or create a new key");
         return false;
     }
 
@@ -307,7 +309,8 @@ static enum km_flow choose_mechanism(struct km_call *call, const Kml__Metadata *
     KM_CHECK_MEMORY(call, param);
     if (!mech)
         return km_call_rv(call, CKR_MECHANISM_INVALID,
-                          "keys of this type cannot be generated; import a new key instead");
+                          "keys of this type cannot be generated" KM_REMEDY
+                          "import a new key instead");
 
     kmw__mechanism__init(param);
     param->type = mech->type;

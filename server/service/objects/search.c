@@ -251,7 +251,8 @@ static enum km_flow scan_namespace(struct km_call *call, const struct query *que
         return KM_FLOW_CONTINUE;
 
     decision.rv = CKR_ACTION_PROHIBITED;
-    decision.reason = "the policy hides keys of the namespace from this identity; ask an officer";
+    decision.reason =
+        "the policy hides keys of the namespace from this identity" KM_REMEDY "ask an officer";
     KM_STEP(km_omission_report(call, &page->omission, true /* is_empty */));
     return km_call_deny(call, &decision);
 }
@@ -277,11 +278,12 @@ enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
     if (km_call_gateway(call) &&
         (call->in->op_case != KMW__REQUEST__OP_OBJECT_FIND ||
          strcmp(call->in->object_find->key_namespace, call->identity->key_namespace) != 0))
-        return km_call_deny(call, &(struct km_decision){
-                                      .rv = CKR_USER_TYPE_INVALID,
-                                      .rule = "namespace",
-                                      .reason = "this is not the client's namespace; connect again",
-                                  });
+        return km_call_deny(
+            call, &(struct km_decision){
+                      .rv = CKR_USER_TYPE_INVALID,
+                      .rule = "namespace",
+                      .reason = "this is not the client's namespace" KM_REMEDY "connect again",
+                  });
 
     if (call->in->op_case == KMW__REQUEST__OP_OBJECT_FIND &&
         call->in->object_find->key_namespace[0] != '\0') {

@@ -102,8 +102,8 @@ enum km_flow km_named_secret_get_custom_metadata(struct km_call *call, const Kml
 static enum km_flow refuse_missing(struct km_call *call, CK_RV rv)
 {
     return km_call_rv(call, rv,
-                      "there is no such secret or version, or the caller may not see it; see "
-                      "`keymoot secret list`");
+                      "there is no such secret or version, or the caller may not see it" KM_REMEDY
+                      "see `keymoot secret list`");
 }
 
 /* A request for the secret as a whole must work even if the current version is destroyed. A reader

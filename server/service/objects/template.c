@@ -271,8 +271,9 @@ static CK_RV check_rsa_request(struct builder *builder, const struct km_mech *me
     /* FIPS 186-5 5.1. For an odd size, OpenSSL would generate a key that is one bit shorter. */
     if (bits < mech->min || bits > mech->max || bits % 2 != 0)
         return km_fail_rv(builder->error, CKR_KEY_SIZE_RANGE,
-                          "CKA_MODULUS_BITS is %lu; choose an even number from %lu to %lu", bits,
-                          mech->min, mech->max);
+                          "CKA_MODULUS_BITS is %lu" KM_REMEDY
+                          "choose an even number from %lu to %lu",
+                          bits, mech->min, mech->max);
     if (!exponent || exponent->value.len == 0)
         return check_memory(
             builder, km_metadata_put(builder->metadata, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3));

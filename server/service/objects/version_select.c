@@ -66,7 +66,7 @@ static enum km_flow select_one(struct km_call *call, uint32_t number)
     KM_STEP(resolve_number(call, number, version));
     if (!version->stored)
         return km_call_rv(call, call->parsed.named[KM_KEY_MAIN].invalid,
-                          "the key's version was destroyed; see `keymoot key show`");
+                          "the key's version was destroyed" KM_REMEDY "see `keymoot key show`");
 
     call->resolved.keys[KM_KEY_MAIN] = version;
     return KM_FLOW_CONTINUE;

@@ -31,8 +31,8 @@
 static void report_if_set(const struct km_findings *findings, enum km_health_id id,
                           const struct km_error *problem)
 {
-    if (problem->reason[0] != '\0')
-        km_health_report(findings, id, "%s", problem->reason);
+    if (problem->cause[0] != '\0')
+        km_health_report(findings, id, "%s", KM_ERROR_TEXT(problem));
 }
 
 /* --- certificates --- */
@@ -414,15 +414,15 @@ void km_service_set_restart_problem(struct km_service *service, const char *reas
     if (reason[0] != '\0')
         km_error_set(&problem, "server %s would not work after a restart: %s",
                      service->conf.server_name, reason);
-    km_sanitize_text(problem.reason);
+    km_error_sanitize(&problem);
 
     pthread_mutex_lock(&restart_lock);
-    bool has_changed = strcmp(problem.reason, restart_problem.reason) != 0;
+    bool has_changed = strcmp(KM_ERROR_TEXT(&problem), KM_ERROR_TEXT(&restart_problem)) != 0;
     restart_problem = problem;
     pthread_mutex_unlock(&restart_lock);
 
     if (has_changed && reason[0] != '\0')
-        km_log(KM_LOG_ERROR, "%s", problem.reason);
+        km_log(KM_LOG_ERROR, "%s", KM_ERROR_TEXT(&problem));
     else if (has_changed)
         km_log(KM_LOG_WARN, "this server can be restarted again");
 }
@@ -450,11 +450,11 @@ static void check_serving(struct km_service *service, const struct km_findings *
     struct km_error slowness = {0};
 
     if (!km_service_is_healthy(service, &problem))
-        km_health_report_not_serving(findings, own_name(service), problem.reason);
+        km_health_report_not_serving(findings, own_name(service), KM_ERROR_TEXT(&problem));
     if (km_replica_has_lease(service->replica) &&
         km_master_keys_is_only_in_memory(service->master_keys, &key_problem))
-        km_health_report(findings, KM_HEALTH_MASTER_KEY, "server %s: %.*s", own_name(service),
-                         km_error_cause_len(&key_problem), key_problem.reason);
+        km_health_report(findings, KM_HEALTH_MASTER_KEY, "server %s: %s", own_name(service),
+                         key_problem.cause);
 
     km_slowness_explain(service, &slowness);
     report_if_set(findings, KM_HEALTH_SLOW, &slowness);
@@ -474,7 +474,8 @@ static void check_hsm(struct km_service *service, const struct km_findings *find
 
     km_hsm_status(hsm, &status);
     km_health_check_hsm(findings, own_name(service), km_hsm_state_name(status.state),
-                        status.state == KM_HSM_UP ? report.warning : status.reason);
+                        status.state == KM_HSM_UP ? report.warning
+                                                  : KM_ERROR_TEXT(&status.problem));
 }
 
 static void check_storage(struct km_service *service, const struct km_findings *findings)
@@ -488,9 +489,8 @@ static void check_storage(struct km_service *service, const struct km_findings *
     for (size_t i = 0; i < audit.n_warnings; i++) {
         const struct km_error *warning = &audit.warnings[i];
 
-        km_health_report_with(findings, KM_HEALTH_AUDIT, km_error_remedy(warning),
-                              "server %s: %.*s", own_name(service), km_error_cause_len(warning),
-                              warning->reason);
+        km_health_report_with(findings, KM_HEALTH_AUDIT, km_error_remedy(warning), "server %s: %s",
+                              own_name(service), warning->cause);
     }
 }
 

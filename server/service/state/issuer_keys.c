@@ -228,7 +228,7 @@ void km_issuer_keys_check_unknown(struct km_issuer_keys *keys, const struct km_p
                                   struct km_error *ret)
 {
     pthread_mutex_lock(&keys->lock);
-    for (size_t i = 0; i < policy->n_issuers && !ret->reason[0]; i++) {
+    for (size_t i = 0; i < policy->n_issuers && !ret->cause[0]; i++) {
         const struct km_jwt_issuer *issuer = &policy->issuers[i];
         const struct source *source = find(keys, issuer->source.id);
 
@@ -244,7 +244,7 @@ void km_issuer_keys_check_fetches(struct km_issuer_keys *keys, const struct km_p
                                   const char *server, struct km_error *ret)
 {
     pthread_mutex_lock(&keys->lock);
-    for (size_t i = 0; i < policy->n_issuers && !ret->reason[0]; i++) {
+    for (size_t i = 0; i < policy->n_issuers && !ret->cause[0]; i++) {
         const struct source *source = find(keys, policy->issuers[i].source.id);
 
         /* One failure of an address that has worked needs nobody's attention. */

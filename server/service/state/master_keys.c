@@ -106,7 +106,8 @@ void km_master_keys_promote(struct km_master_keys *keys, ProtobufCBinaryData cur
 
     enum km_err err = ops->step(KM_KEY_STEP_PROMOTE, current, NULL, &error);
     if (err && err != KM_ERR_NOT_FOUND)
-        KM_LOG_LIMITED(KM_LOG_WARN, "cannot move next_master_key to master_key: %s", error.reason);
+        KM_LOG_LIMITED(KM_LOG_WARN, "cannot move next_master_key to master_key: %s",
+                       KM_ERROR_TEXT(&error));
 }
 
 bool km_master_keys_own_check(struct km_master_keys *keys, uint8_t ret[KM_MASTER_CHECK_LEN])
@@ -143,13 +144,13 @@ bool km_master_keys_is_only_in_memory(struct km_master_keys *keys, struct km_err
     /* The device's own error tells whether it has lost its key, or is only failing. */
     if (lacks_file && current.is_locked)
         km_error_set(ret_problem, "the master key is only in memory for now, so do not restart: %s",
-                     current.error.reason);
+                     KM_ERROR_TEXT(&current.error));
     else if (lacks_file)
-        km_error_set(ret_problem,
-                     "the master key is only in memory, because its file was changed or removed; "
-                     "do not restart the server; put the key back from a copy or with `keymoot "
-                     "restore --master-key-only`, or run `keymoot master-key rotate` with a new "
-                     "key on all servers");
+        km_error_set(
+            ret_problem,
+            "the master key is only in memory, because its file was changed or removed" KM_REMEDY
+            "do not restart the server; put the key back from a copy or with `keymoot restore "
+            "--master-key-only`, or run `keymoot master-key rotate` with a new key on all servers");
     return lacks_file;
 }
 
@@ -159,22 +160,22 @@ static const char *describe_fault(struct km_master_keys *keys, const Kml__Master
                                   enum km_err err)
 {
     if (err == KM_ERR_CLOSED)
-        return "this server's key process is unavailable; see its log";
+        return "this server's key process is unavailable" KM_REMEDY "see its log";
     if (err == KM_ERR_BUSY)
-        return "this server's HSM or TPM has not decrypted its master key; see its log";
+        return "this server's HSM or TPM has not decrypted its master key" KM_REMEDY "see its log";
     if (state->check.len == 0)
         return "the cluster has no master key yet: a majority of the voters must start with the "
                "same one";
     if (err != KM_ERR_DENIED)
-        return "this server cannot open the keys sealed under the master key; check its memlock "
-               "limit";
+        return "this server cannot open the keys sealed under the master key" KM_REMEDY
+               "check its memlock limit";
 
     if (km_master_key_find_old(state, km_bytes(keys->check, sizeof(keys->check))))
-        return "this server's master key was replaced by a rotation; install the new key as its "
-               "master_key";
+        return "this server's master key was replaced by a rotation" KM_REMEDY
+               "install the new key as its master_key";
 
-    return "this server's master key is not the cluster's; install the cluster's key as its "
-           "master_key";
+    return "this server's master key is not the cluster's" KM_REMEDY
+           "install the cluster's key as its master_key";
 }
 
 /* The caller holds the lock. */

@@ -349,7 +349,8 @@ static void check_round(struct km_peer_checker *checker, const struct km_member 
     ret->is_enough =
         ret->hsms.n >= ret->n_needed && (ret->able + 1 >= rule->min_hsms || ret->unable == 0);
     if (!ret->is_enough && ret->unable == 0)
-        km_error_set(&ret->error, "servers that share a partition count once; " KM_SHARING_REMEDY);
+        km_error_set(&ret->error,
+                     "servers that share a partition count once" KM_REMEDY KM_SHARING_REMEDY);
 }
 
 void km_peer_check_key(struct km_peer_checker *checker, const ProtobufCBinaryData *object,

@@ -39,7 +39,7 @@ static enum km_err parse(const Kml__Policy *stored, struct km_policy **ret, stru
 static struct km_policies *load(struct km_service *service, struct km_error *error)
 {
     struct km_store *store = service->store;
-    struct km_error cause = {.reason = "out of memory"};
+    struct km_error cause = {.cause = "out of memory"};
     struct entry *entry = calloc(1, sizeof(*entry));
 
     if (!entry) {
@@ -62,7 +62,7 @@ static struct km_policies *load(struct km_service *service, struct km_error *err
         err = parse(report_only, &entry->policies.report_only, &cause);
     if (err) {
         km_error_set(error, "this server cannot load version %" PRIu64 " of the policy: %s",
-                     entry->policies.version, cause.reason);
+                     entry->policies.version, KM_ERROR_TEXT(&cause));
         km_policies_unref(&entry->policies);
         return NULL;
     }

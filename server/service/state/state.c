@@ -119,8 +119,8 @@ static bool is_hsm_up(struct km_backend *hsm, struct km_error *error)
         return true;
 
     km_error_set(error, "this server serves only keys outside HSMs: its HSM is %s%s%s",
-                 km_hsm_state_name(status.state), status.reason[0] != '\0' ? ": " : "",
-                 status.reason);
+                 km_hsm_state_name(status.state), status.problem.cause[0] != '\0' ? ": " : "",
+                 KM_ERROR_TEXT(&status.problem));
     return false;
 }
 

@@ -33,12 +33,12 @@ struct km_progress {
 
 /* The state of HSM key set rotation, as its background job last reported it. */
 struct km_keyset_report {
-    unsigned n_peers_up;               /* other servers whose HSMs work */
-    unsigned n_peers_down;             /* other servers whose HSMs do not, or that did not answer */
-    unsigned n_hsms_up;                /* as in kmw.HsmStatus */
-    unsigned n_hsms_needed;            /* likewise */
-    uint64_t n_records_left;           /* records under an older key set */
-    char warning[KM_ERROR_REASON_MAX]; /* a mismatch between key sets; may be empty */
+    unsigned n_peers_up;              /* other servers whose HSMs work */
+    unsigned n_peers_down;            /* other servers whose HSMs do not, or that did not answer */
+    unsigned n_hsms_up;               /* as in kmw.HsmStatus */
+    unsigned n_hsms_needed;           /* likewise */
+    uint64_t n_records_left;          /* records under an older key set */
+    char warning[KM_ERROR_CAUSE_MAX]; /* a mismatch between key sets; may be empty */
 };
 
 /* A read of the audit log that was recorded in it. */

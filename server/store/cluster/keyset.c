@@ -102,7 +102,8 @@ bool km_apply_key_set_add(struct km_state *state, const Kml__KeySetAdd *body,
     }
 
     if (cluster.n_key_sets >= KM_KEYSETS_MAX)
-        return km_refuse(ret, CKR_ACTION_PROHIBITED, "too many key sets; run keymoot hsm retire");
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "too many key sets" KM_REMEDY "run keymoot hsm retire");
 
     Kml__KeySet added = *body->set;
     added.index = state->index;
@@ -136,13 +137,14 @@ static bool may_retire(const struct km_state *state, uint32_t current, struct km
 
     if (current == 0 || current != current_number(cluster))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "key set %u is not the current one; see keymoot hsm status", current);
+                         "key set %u is not the current one" KM_REMEDY "see keymoot hsm status",
+                         current);
 
     uint64_t left = count_records_below(state, current);
     if (left > 0)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "%" PRIu64
-                         " keys still need an older key set than %u; see keymoot hsm status",
+                         "%" PRIu64 " keys still need an older key set than %u" KM_REMEDY
+                         "see keymoot hsm status",
                          left, current);
 
     const Kml__KeySet *set = cluster->key_sets[cluster->n_key_sets - 1];
@@ -150,11 +152,12 @@ static bool may_retire(const struct km_state *state, uint32_t current, struct km
         return true;
     if (backup_needs_only(cluster->pending_backup, set))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "no spare HSM is known to have key set %u; " KM_SPARE_REMEDY, current);
+                         "no spare HSM is known to have key set %u" KM_REMEDY KM_SPARE_REMEDY,
+                         current);
 
     return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                     "there is no backup since all keys moved to key set %u; run keymoot backup "
-                     "create --master-key FILE first",
+                     "there is no backup since all keys moved to key set %u" KM_REMEDY
+                     "run keymoot backup create --master-key FILE first",
                      current);
 }
 
@@ -178,7 +181,7 @@ bool km_apply_key_set_reset(struct km_state *state, const Kml__KeySetReset *body
     (void)body;
     if (count_records_below(state, UINT64_MAX) > 0)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "stored keys need the key sets; see keymoot key list%s",
+                         "stored keys need the key sets" KM_REMEDY "see keymoot key list%s",
                          state->tables[KM_TABLE_TRASH].n > 0 ? ", also with --destroyed" : "");
 
     cluster.n_key_sets = 0;
@@ -228,6 +231,6 @@ bool km_store_may_retire(struct km_store *store, uint32_t current, struct km_err
     pthread_rwlock_unlock(&store->lock);
 
     if (!is_allowed)
-        km_error_copy(error, outcome.error.reason, outcome.error.cause_len);
+        km_error_copy(error, &outcome.error);
     return is_allowed;
 }

@@ -206,9 +206,9 @@ bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpda
     bool may_have_outdated = is_switch || before->is_resealing;
     bool needs_all_resealed = !after.is_resealing || drops_a_key(before, &after);
     if (may_have_outdated && needs_all_resealed && count_outdated(state, after.check) > 0)
-        return km_refuse(
-            ret, CKR_ACTION_PROHIBITED,
-            "objects are still sealed under an old master key; see `keymoot master-key status`");
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "objects are still sealed under an old master key" KM_REMEDY
+                         "see `keymoot master-key status`");
 
     if (ret->trial)
         return true;

@@ -234,10 +234,11 @@ bool km_apply_server_notice(struct km_state *state, const Kml__ServerNotice *bod
 
     /* A notice needs no approval, so it must say only what the approved removal decided. */
     if (!notice_names(body->notice, old))
-        return km_refuse(ret, CKR_ARGUMENTS_BAD,
-                         "the notice does not have the name and keys of the removed server %s; "
-                         "repeat `keymoot cluster remove`",
-                         old->name);
+        return km_refuse(
+            ret, CKR_ARGUMENTS_BAD,
+            "the notice does not have the name and keys of the removed server %s" KM_REMEDY
+            "repeat `keymoot cluster remove`",
+            old->name);
     if (old->notice.len > 0)
         return true;
 

@@ -25,7 +25,7 @@ const char *km_settings_problem(const Kml__Settings *settings)
     if (settings->election_ms < KM_ELECTION_MIN_MS || settings->election_ms > KM_ELECTION_MAX_MS)
         return "the election timeout must be between 100ms and 10s";
     if (settings->lease_ms < settings->election_ms)
-        return "the lease must not be shorter than the election timeout; set both";
+        return "the lease must not be shorter than the election timeout" KM_REMEDY "set both";
     if (settings->lease_ms > settings->longest_lease_ms ||
         settings->longest_lease_ms > KM_LEASE_MAX_MS)
         return "the lease must not be longer than 1h";
@@ -57,7 +57,7 @@ bool km_apply_settings_change(struct km_state *state, const Kml__SettingsChange 
     const char *problem = km_settings_problem(&settings);
     if (problem) {
         km_error_set_constant(&ret->error, problem);
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "%s", ret->error.reason);
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "%s", KM_ERROR_TEXT(&ret->error));
     }
 
     put_settings(state, &settings);

@@ -186,7 +186,8 @@ bool km_apply_alert_clear(struct km_state *state, const Kml__AlertClear *body,
     }
 
     return km_refuse(ret, CKR_ARGUMENTS_BAD,
-                     "alert %" PRIu64 " is not open; see `keymoot alerts list`", body->id);
+                     "alert %" PRIu64 " is not open" KM_REMEDY "see `keymoot alerts list`",
+                     body->id);
 }
 
 /* --- readers --- */

@@ -145,8 +145,8 @@ static bool make_room(struct km_state *state, const struct survey *survey, struc
         return true;
     if (!full->oldest_finished)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "this needs an approval, but this %s is already waiting for %zu; see "
-                         "`keymoot approval list`, and reject some",
+                         "this needs an approval, but this %s is already waiting for %zu" KM_REMEDY
+                         "see `keymoot approval list`, and reject some",
                          is_own_limit ? "identity" : "role", full->n);
 
     uint64_t key = htobe64(full->oldest_finished->id);
@@ -223,8 +223,8 @@ bool km_apply_approval_vote(struct km_state *state, const Kml__ApprovalVote *bod
         return true;
     if (!is_open(state, stored) || (stored->is_used && !body->rejects))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "the approval is used, rejected, expired or void; the requester must "
-                         "repeat the change to get a new one");
+                         "the approval is used, rejected, expired or void" KM_REMEDY
+                         "the requester must repeat the change to get a new one");
 
     if (ret->trial)
         return true;

@@ -342,11 +342,10 @@ static bool check_quota(const struct km_state *state, const char *who, struct km
         km_count(state, KM_COUNT_IDENTITIES, officer, strlen(officer)) < KM_REVOCATIONS_PER_OFFICER)
         return true;
 
-    return km_refuse(
-        ret, CKR_DEVICE_MEMORY,
-        "this officer has revoked or suspended %d identities, and can only act on those in "
-        "`keymoot identity list`; ask another officer",
-        KM_REVOCATIONS_PER_OFFICER);
+    return km_refuse(ret, CKR_DEVICE_MEMORY,
+                     "this officer has revoked or suspended %d identities, and can only act on "
+                     "those in `keymoot identity list`" KM_REMEDY "ask another officer",
+                     KM_REVOCATIONS_PER_OFFICER);
 }
 
 static bool make_room(struct km_state *state, const char *who, struct km_outcome *ret)
@@ -366,8 +365,8 @@ static bool make_room(struct km_state *state, const char *who, struct km_outcome
         return true;
 
     return km_refuse(ret, CKR_DEVICE_MEMORY,
-                     "the cluster knows %d identities, which is the limit; revoke those in "
-                     "`keymoot identity list` that are no longer needed",
+                     "the cluster knows %d identities, which is the limit" KM_REMEDY
+                     "revoke those in `keymoot identity list` that are no longer needed",
                      KM_IDENTITIES_MAX);
 }
 
@@ -430,9 +429,10 @@ bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke 
         entry = body->is_pinned ? draft_key(&draft, body->key)
                                 : km_identity_key(&draft.record, body->key);
         if (!entry)
-            return km_refuse(ret, CKR_ARGUMENTS_BAD,
-                             "the cluster has not seen this key for this identity; check `keymoot "
-                             "identity list --json`, or omit --fingerprint to revoke the name");
+            return km_refuse(
+                ret, CKR_ARGUMENTS_BAD,
+                "the cluster has not seen this key for this identity" KM_REMEDY
+                "check `keymoot identity list --json`, or omit --fingerprint to revoke the name");
     }
 
     if (ret->trial)
@@ -490,8 +490,9 @@ bool km_apply_identity_invite(struct km_state *state, const Kml__IdentityInvite 
 
     if (has_active_key(state, &draft.record) && !body->may_replace)
         return KM_REFUSE_TAKEN(ret, CKR_ACTION_PROHIBITED,
-                               "%s has a key already; use another name for another machine, or add "
-                               "--replace to revoke its key when the invitation is used",
+                               "%s has a key already" KM_REMEDY
+                               "use another name for another machine, or add --replace to revoke "
+                               "its key when the invitation is used",
                                body->who);
     if (km_identity_key(&draft.record, body->key))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "an invitation needs a key of its own");
@@ -519,11 +520,12 @@ static bool may_enroll(const Kml__Identity *record, const Kml__IdentityEnroll *b
         return km_refuse(ret, CKR_KEY_CHANGED, "this invitation has not enrolled this key");
     if (invitation->used_by.len > 0)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "the invitation has been used; if not by you, have an officer run "
-                         "`keymoot identity revoke %s`",
+                         "the invitation has been used" KM_REMEDY
+                         "if not by you, have an officer run `keymoot identity revoke %s`",
                          record->who);
     if (known || km_bytes_cmp(invitation->key, body->key) == 0)
-        return km_refuse(ret, CKR_ACTION_PROHIBITED, "this key has been used; enroll a new one");
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "this key has been used" KM_REMEDY "enroll a new one");
 
     return true;
 }
@@ -555,7 +557,8 @@ bool km_apply_identity_enroll(struct km_state *state, const Kml__IdentityEnroll 
     Kml__IdentityKey *entry = draft_key(&draft, body->key);
     if (!entry)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "%d keys of this identity are revoked already; revoke the whole identity",
+                         "%d keys of this identity are revoked already" KM_REMEDY
+                         "revoke the whole identity",
                          KM_IDENTITY_KEYS_MAX);
 
     for (size_t i = 0; i < draft.record.n_keys; i++)
@@ -582,24 +585,27 @@ static bool may_admit(const Kml__Identity *record, const Kml__KmipAdmit *body,
 
     if (known && known->revocation)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "this key of %s is revoked; issue a certificate for a new key", body->who);
+                         "this key of %s is revoked" KM_REMEDY "issue a certificate for a new key",
+                         body->who);
 
     /* An admission covers every certificate for its key, including a stolen one. */
     if (known && body->replaces)
-        return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "%s has this key already, so all certificates for it would stay valid; "
-                         "issue a certificate for a new key, or omit --replace to renew only",
-                         body->who);
+        return km_refuse(
+            ret, CKR_ACTION_PROHIBITED,
+            "%s has this key already, so all certificates for it would stay valid" KM_REMEDY
+            "issue a certificate for a new key, or omit --replace to renew only",
+            body->who);
 
     for (size_t i = 0; i < record->n_keys && !body->replaces; i++) {
         const Kml__IdentityKey *other = record->keys[i];
 
         if (!other->revocation && (strcmp(other->token, body->token) != 0 ||
                                    strcmp(other->key_namespace, body->key_namespace) != 0))
-            return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                             "%s is admitted to namespace '%s' of token '%s'; keep those, "
-                             "choose another name, or add --replace to revoke its other keys",
-                             body->who, other->key_namespace, other->token);
+            return km_refuse(
+                ret, CKR_ACTION_PROHIBITED,
+                "%s is admitted to namespace '%s' of token '%s'" KM_REMEDY
+                "keep those, choose another name, or add --replace to revoke its other keys",
+                body->who, other->key_namespace, other->token);
     }
 
     return true;
@@ -630,8 +636,8 @@ bool km_apply_kmip_admit(struct km_state *state, const Kml__KmipAdmit *body, str
     Kml__IdentityKey *entry = draft_key(&draft, body->key);
     if (!entry)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "%s has %d keys already; revoke those that it no longer uses", body->who,
-                         KM_IDENTITY_KEYS_MAX);
+                         "%s has %d keys already" KM_REMEDY "revoke those that it no longer uses",
+                         body->who, KM_IDENTITY_KEYS_MAX);
     if (ret->trial)
         return true;
 

@@ -74,15 +74,16 @@ bool km_apply_server_invite(struct km_state *state, const Kml__ServerInvite *bod
         return refuse_malformed(ret);
 
     if (is_member_name(state, body->name))
-        return KM_REFUSE_TAKEN(
-            ret, CKR_ARGUMENTS_BAD,
-            "server %s is a member already; if it is lost, first run `keymoot cluster "
-            "remove`; if its join ended as a standby, run `keymoot cluster promote`",
-            body->name);
+        return KM_REFUSE_TAKEN(ret, CKR_ARGUMENTS_BAD,
+                               "server %s is a member already" KM_REMEDY
+                               "if it is lost, first run `keymoot cluster remove`; if its join "
+                               "ended as a standby, run `keymoot cluster promote`",
+                               body->name);
     if (!is_master_key(state, body->master_key_check))
-        return km_refuse(ret, CKR_ARGUMENTS_BAD,
-                         "the master key is not the cluster's; see `keymoot master-key status`, "
-                         "and name the right file with --master-key");
+        return km_refuse(
+            ret, CKR_ARGUMENTS_BAD,
+            "the master key is not the cluster's" KM_REMEDY
+            "see `keymoot master-key status`, and name the right file with --master-key");
 
     /* Keep the id of an unfinished join, which may be in that server's files already. */
     const Kml__ServerInvitation *old = find(state, body->name);
@@ -92,7 +93,8 @@ bool km_apply_server_invite(struct km_state *state, const Kml__ServerInvite *bod
     remove_expired(state);
     if (!find(state, body->name) && state->tables[KM_TABLE_SERVER_INVITATIONS].n >= INVITATIONS_MAX)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "%d servers are invited already; withdraw an invitation", INVITATIONS_MAX);
+                         "%d servers are invited already" KM_REMEDY "withdraw an invitation",
+                         INVITATIONS_MAX);
 
     invitation.key = body->key;
     invitation.expires_ms = state->time_ms + (uint64_t)body->valid_s * 1000;
@@ -142,8 +144,8 @@ bool km_apply_server_claim(struct km_state *state, const Kml__ServerClaim *body,
         return true; /* the caller compares the claims */
     if (!is_master_key(state, old->master_key_check))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "the master key was replaced after this invitation was made; ask for a "
-                         "new one");
+                         "the master key was replaced after this invitation was made" KM_REMEDY
+                         "ask for a new one");
 
     Kml__ServerInvitation record = *old;
     Kml__Invitation invitation = *old->invitation;

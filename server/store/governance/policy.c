@@ -43,8 +43,8 @@ bool km_apply_policy_change(struct km_state *state, const Kml__PolicyChange *bod
 
     if (body->expect_version != version)
         return km_refuse(ret, CKR_ARGUMENTS_BAD,
-                         "the policy has meanwhile changed to version %" PRIu64
-                         "; repeat the command to see the new differences",
+                         "the policy has meanwhile changed to version %" PRIu64 KM_REMEDY
+                         "repeat the command to see the new differences",
                          version);
 
     if (body->is_report_only && !body->policy) {

@@ -149,8 +149,8 @@ bool km_apply_vendor_backup(struct km_state *state, const Kml__VendorBackup *bod
     if (body->index == 0 || body->index > cluster.reported_backup_index)
         return km_refuse(
             ret, CKR_ARGUMENTS_BAD,
-            "no backup has so high an index; give the one that `keymoot backup create` "
-            "printed before the vendor's backup began");
+            "no backup has so high an index" KM_REMEDY
+            "give the one that `keymoot backup create` printed before the vendor's backup began");
 
     cluster.vendor_backup_index = MAX(cluster.vendor_backup_index, body->index);
     put_backups(state, cluster);

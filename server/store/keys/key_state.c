@@ -59,8 +59,8 @@ static bool check_transition(const struct km_state *state, const struct km_token
     /* Otherwise suspending or revoking could undo part of an earlier suspension. */
     if (!now.may_process && body->status->may_process && !body->is_resumption)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "the key may not process data now; leave out --process, or first repeat "
-                         "its current state with --process");
+                         "the key may not process data now" KM_REMEDY
+                         "leave out --process, or first repeat its current state with --process");
     return true;
 }
 
@@ -76,12 +76,13 @@ static bool check_client_retirement(const struct km_state *state,
         return km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such key");
     if (km_fingerprint_has_copy(token, &key->object))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "the version was copied meanwhile; ask an officer");
+                         "the version was copied meanwhile" KM_REMEDY "ask an officer");
 
     const Kml__KeyStatus now = km_key_state(state, &key->object).stored;
     if (now.state != ACTIVE &&
         !(now.state == KML__KEY_STATUS__STATE__DEACTIVATED && now.may_process))
-        return km_refuse(ret, CKR_ACTION_PROHIBITED, "the version is not active; ask an officer");
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "the version is not active" KM_REMEDY "ask an officer");
     return true;
 }
 

@@ -47,7 +47,7 @@ static struct km_record *make_record(const struct km_state *state, const Kml__Ob
 
     KM_CLEANUP(km_freep) struct km_record *record = km_record_alloc(object);
     if (km_record_parse(record, ret_instance, &cause) != KM_OK) {
-        km_refuse(ret, CKR_FUNCTION_REJECTED, "%s", cause.reason);
+        km_refuse(ret, CKR_FUNCTION_REJECTED, "%s", KM_ERROR_TEXT(&cause));
         return NULL;
     }
 
@@ -130,10 +130,11 @@ static bool check_label(const struct km_state *state, const struct creation *cre
                         struct km_outcome *ret)
 {
     if (is_name_used(state, creation, CKA_LABEL))
-        return KM_REFUSE_TAKEN(ret, CKR_ACTION_PROHIBITED,
-                               "the token already has a key with this label; choose another label, "
-                               "or see `keymoot key list`; if that key is scheduled for "
-                               "destruction, `keymoot key destroy --cancel` restores it");
+        return KM_REFUSE_TAKEN(
+            ret, CKR_ACTION_PROHIBITED,
+            "the token already has a key with this label" KM_REMEDY
+            "choose another label, or see `keymoot key list`; if that key is scheduled for "
+            "destruction, `keymoot key destroy --cancel` restores it");
     return true;
 }
 
@@ -142,7 +143,8 @@ static bool check_id(const struct km_state *state, const struct creation *creati
 {
     if (is_name_used(state, creation, CKA_ID))
         return KM_REFUSE_TAKEN(ret, CKR_ACTION_PROHIBITED,
-                               "the token already has a key with this CKA_ID; choose another id");
+                               "the token already has a key with this CKA_ID" KM_REMEDY
+                               "choose another id");
     return true;
 }
 
@@ -170,7 +172,7 @@ static bool check_restorations(const struct km_state *state, const Kml__ObjectCr
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command's restorations are malformed");
     if (km_erasure_is_pending(state, &creation->tokens[0]->token))
         return km_refuse(ret, CKR_FUNCTION_REJECTED,
-                         "the token's former objects are still being erased; try again");
+                         "the token's former objects are still being erased" KM_REMEDY "try again");
 
     /* Compare each object only with the stored ones, because versions share their names. */
     for (size_t i = 0; i < creation->n; i++) {
@@ -180,13 +182,14 @@ static bool check_restorations(const struct km_state *state, const Kml__ObjectCr
             return km_refuse(ret, CKR_FUNCTION_REJECTED,
                              "the destroyed object was erased or changed concurrently");
         if (body->restorations[i]->needs_unused_label && is_name_used(state, &one, CKA_LABEL))
+            return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                             "another key has this label now" KM_REMEDY
+                             "restore the key alone, with --new-label");
+        if (body->restorations[i]->needs_unused_id && is_name_used(state, &one, CKA_ID))
             return km_refuse(
                 ret, CKR_ACTION_PROHIBITED,
-                "another key has this label now; restore the key alone, with --new-label");
-        if (body->restorations[i]->needs_unused_id && is_name_used(state, &one, CKA_ID))
-            return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                             "another key has this CKA_ID now; to have both keys, first remove "
-                             "`unique` from the token's classes in the policy");
+                "another key has this CKA_ID now" KM_REMEDY
+                "to have both keys, first remove `unique` from the token's classes in the policy");
     }
 
     return km_series_check_restorations(state, body, creation->records, ret);
@@ -434,7 +437,8 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
     else if (record->is_kmip && !old->is_kmip &&
              km_table_get(state, KM_TABLE_VERSION_LINKS, id.data, id.len))
         km_refuse(ret, CKR_ACTION_PROHIBITED,
-                  "the key has been rotated, and KMIP clients know no versions; create a new key");
+                  "the key has been rotated, and KMIP clients know no versions" KM_REMEDY
+                  "create a new key");
     else if (replace_check(&old->object, &record->object, body->expect_version, ret))
         token = expect_token_of(state, record, instance, ret);
 

@@ -18,8 +18,8 @@ static bool is_within(uint64_t used, uint32_t limit, const char *name, struct km
         return true;
 
     return km_refuse(ret, CKR_DEVICE_MEMORY,
-                     "quota exceeded: %s = %" PRIu32 "; raise it in the policy's quotas", name,
-                     limit);
+                     "quota exceeded: %s = %" PRIu32 KM_REMEDY "raise it in the policy's quotas",
+                     name, limit);
 }
 
 bool km_quota_allows_token(const struct km_state *state, const char *owner, const char *officer,
@@ -41,7 +41,8 @@ bool km_quota_allows_token(const struct km_state *state, const char *owner, cons
     /* An officer can invent owners, so their quotas do not limit the officer. */
     if (officer[0] != '\0' && created >= TOKENS_PER_OFFICER)
         return km_refuse(ret, CKR_DEVICE_MEMORY,
-                         "this officer has created %d tokens; delete some, or ask another officer",
+                         "this officer has created %d tokens" KM_REMEDY
+                         "delete some, or ask another officer",
                          TOKENS_PER_OFFICER);
 
     return is_within(owned + 1, quota->tokens_per_identity, "tokens_per_identity", ret);
@@ -86,7 +87,8 @@ bool km_quota_allows_state_entry(const struct km_state *state, const struct km_t
     if (n >= limit)
         return km_refuse(ret, CKR_DEVICE_MEMORY,
                          "the token has no key with this fingerprint, and %" PRIu64
-                         " are disabled already; raise objects_per_identity in the policy's quotas",
+                         " are disabled already" KM_REMEDY
+                         "raise objects_per_identity in the policy's quotas",
                          n);
     return true;
 }
@@ -106,8 +108,9 @@ static bool is_size_within(const struct km_state *state, uint64_t bytes, uint32_
         return false;
 
     return km_refuse(ret, CKR_DEVICE_MEMORY,
-                     "quota exceeded: %s = %" PRIu32 "; raise it in the policy's quotas, or have "
-                     "an officer erase objects from `keymoot key list --destroyed`",
+                     "quota exceeded: %s = %" PRIu32 KM_REMEDY
+                     "raise it in the policy's quotas, or have an officer erase objects from "
+                     "`keymoot key list --destroyed`",
                      name, limit_mib);
 }
 

@@ -33,7 +33,8 @@ static bool is_label_free(const struct km_state *state, const char *label,
     while ((token = km_token_next(state, token)))
         if (token != self && km_token_label_equal(token->token.label, label))
             return KM_REFUSE_TAKEN(ret, CKR_ARGUMENTS_BAD,
-                                   "another token has this label; choose a different one");
+                                   "another token has this label" KM_REMEDY
+                                   "choose a different one");
 
     return true;
 }
@@ -52,7 +53,7 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
 {
     if (body->slot != 0 && body->slot != state->next_slot)
         return km_refuse(ret, CKR_SLOT_ID_INVALID,
-                         "another token has taken this slot; list the slots again");
+                         "another token has taken this slot" KM_REMEDY "list the slots again");
     if (body->id.len != KM_ID_LEN || km_token_find(state, body->id.data, body->id.len))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the token id is invalid or already in use");
     if (!km_text_fits(body->serial, sizeof(((struct km_token *)0)->serial) - 1))
@@ -61,7 +62,7 @@ static bool token_create(struct km_state *state, const Kml__TokenInit *body, str
         return km_refuse(ret, CKR_PIN_INVALID, "the user PIN has no verifier");
     if (state->n_tokens >= KM_TOKENS_MAX)
         return km_refuse(ret, CKR_DEVICE_MEMORY,
-                         "the cluster has too many tokens; an officer can delete some");
+                         "the cluster has too many tokens" KM_REMEDY "an officer can delete some");
     if (!is_label_free(state, body->label, NULL, ret) ||
         !km_quota_allows_token(state, body->owner, officer_of(state->command), ret))
         return false;

@@ -145,7 +145,7 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
     if (!version->first &&
         km_erasure_is_pending(state, &km_token_find(state, token, KM_ID_LEN)->token))
         return km_refuse(ret, CKR_FUNCTION_REJECTED,
-                         "the token's former objects are still being erased; try again");
+                         "the token's former objects are still being erased" KM_REMEDY "try again");
 
     if (version->has_expectation && version->expect_newest != newest)
         return km_refuse(ret, version->may_retry ? CKR_FUNCTION_REJECTED : CKR_ACTION_PROHIBITED,
@@ -158,18 +158,19 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
 
     if (is_suspended && !overrides_suspension(state, version))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "the key is suspended; an officer must resume or revoke it first");
+                         "the key is suspended" KM_REMEDY
+                         "an officer must resume or revoke it first");
     if (version->first && current &&
         km_destruction_is_scheduled(state, current->ids, current->n_ids))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "the current version is scheduled for destruction; `keymoot key destroy "
-                         "--cancel` restores it");
+                         "the current version is scheduled for destruction" KM_REMEDY
+                         "`keymoot key destroy --cancel` restores it");
 
     /* Unlike that of a key, the current version of a secret can be destroyed alone. */
     if (!version->first && series && is_wholly_scheduled(state, series))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "the secret is scheduled for destruction; `keymoot secret destroy "
-                         "--cancel` restores it");
+                         "the secret is scheduled for destruction" KM_REMEDY
+                         "`keymoot secret destroy --cancel` restores it");
 
     if (!series) {
         if (version->first && !can_be_first(state, version->first, version->series, token))
@@ -183,8 +184,8 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "the key has another mode or token");
     if (km_series_count(series) >= km_series_limit(series->mode) || newest >= NUMBER_MAX)
         return km_refuse(ret, CKR_DEVICE_MEMORY,
-                         "the limit of %zu versions is reached; destroy versions that are no "
-                         "longer needed, or use a new name",
+                         "the limit of %zu versions is reached" KM_REMEDY
+                         "destroy versions that are no longer needed, or use a new name",
                          km_series_limit(series->mode));
     return true;
 }
@@ -340,19 +341,21 @@ bool km_apply_version_promote(struct km_state *state, const Kml__VersionPromote 
         return km_refuse(ret, CKR_KEY_HANDLE_INVALID, "the key has no version %u", body->number);
     if (version->awaits_backup)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "version %u is not backed up yet; " KM_BACKUP_REMEDY, body->number);
+                         "version %u is not backed up yet" KM_REMEDY KM_BACKUP_REMEDY,
+                         body->number);
     if (km_destruction_is_scheduled(state, version->ids, version->n_ids))
         return km_refuse(ret, CKR_ACTION_PROHIBITED, "version %u is scheduled for destruction",
                          body->number);
     if (!is_active(state, version))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "version %u is not active; see `keymoot key show`", body->number);
+                         "version %u is not active" KM_REMEDY "see `keymoot key show`",
+                         body->number);
 
     /* Otherwise applications could go on with a key that an administrator has disabled. */
     const Kml__SeriesVersion *current = km_series_version(old, old->current);
     if (!body->is_by_officer && current && current->n_ids > 0 && !is_active(state, current))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "the current version is suspended or revoked; ask an officer");
+                         "the current version is suspended or revoked" KM_REMEDY "ask an officer");
 
     Kml__Series *series = km_xmessage_dup(&old->base);
     Kml__SeriesVersion *promoted = km_series_version(series, body->number);
@@ -410,7 +413,8 @@ static bool check_place(const struct km_state *state, const Kml__ObjectCreate *b
 
     if (!series && needs_first)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "version %u needs the key's first version; restore the whole key",
+                         "version %u needs the key's first version" KM_REMEDY
+                         "restore the whole key",
                          place->number);
     if (!series)
         return true;
@@ -420,12 +424,13 @@ static bool check_place(const struct km_state *state, const Kml__ObjectCreate *b
     if (is_rotated && (series->mode != place->mode ||
                        !has_room(state, series, place->number, &records[at]->object)))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "version %u does not fit the versions that the key has now; to use it, "
-                         "restore the backup to a separate, isolated server",
+                         "version %u does not fit the versions that the key has now" KM_REMEDY
+                         "to use it, restore the backup to a separate, isolated server",
                          place->number);
     if (km_series_count(series) + n_added > km_series_limit(series->mode))
         return km_refuse(ret, CKR_DEVICE_MEMORY,
-                         "the key would have over %zu versions; select one with --version",
+                         "the key would have over %zu versions" KM_REMEDY
+                         "select one with --version",
                          km_series_limit(series->mode));
     return true;
 }

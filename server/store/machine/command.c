@@ -121,6 +121,15 @@ enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_
     return KM_OK;
 }
 
+void km_store_result_error(const Kml__Result *result, struct km_error *ret)
+{
+    size_t len = strlen(result->reason);
+    size_t remedy_at = result->cause_len + strlen("; ");
+
+    km_error_assign_text(ret, result->reason,
+                         result->cause_len > 0 && remedy_at < len ? len - remedy_at : 0);
+}
+
 static Kml__Result *result_new(const struct km_outcome *outcome)
 {
     Kml__Result *result = km_xcalloc(sizeof(*result));
@@ -129,9 +138,10 @@ static Kml__Result *result_new(const struct km_outcome *outcome)
     result->rv = outcome->error.rv;
     result->session = outcome->session;
     result->is_name_taken = outcome->is_name_taken;
-    result->cause_len = outcome->error.cause_len;
-    if (outcome->error.reason[0] != '\0')
-        result->reason = km_xstrdup(outcome->error.reason);
+    result->cause_len =
+        km_error_remedy(&outcome->error) ? (uint32_t)strlen(outcome->error.cause) : 0;
+    if (outcome->error.cause[0] != '\0')
+        result->reason = km_xstrdup(KM_ERROR_TEXT(&outcome->error));
     if (outcome->n_ids)
         result->ids = km_xcalloc(outcome->n_ids * sizeof(result->ids[0]));
 

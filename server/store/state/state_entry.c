@@ -137,10 +137,11 @@ bool km_state_entries_check_label(const struct km_state *state, const struct km_
         km_state_entries_count(state, token->entry_set) <= KM_STEPS_PER_COMMAND)
         return true;
 
-    return km_refuse(ret, CKR_ARGUMENTS_BAD,
-                     "this token and a deleted one with that label each have over %d revoked keys; "
-                     "choose another label, or create a new token",
-                     KM_STEPS_PER_COMMAND);
+    return km_refuse(
+        ret, CKR_ARGUMENTS_BAD,
+        "this token and a deleted one with that label each have over %d revoked keys" KM_REMEDY
+        "choose another label, or create a new token",
+        KM_STEPS_PER_COMMAND);
 }
 
 /* Moves the state entries of `set` to the token. Of two for one name, the stricter stays. */

@@ -52,7 +52,7 @@ a_new_cluster_starts_at_the_feature_level_of_its_servers() {
 
 administration_requires_an_operator() {
     local config=$c/client.conf advice="an operator may do that"
-    advice+=", so use --context with one from"
+    advice+="; use --context with one from"
     expect 11 "$advice" cluster status
     expect 11 "$advice" \
         cluster add --id 4 --name d --zone d --address 127.0.0.1:1 --peer 127.0.0.1:2

@@ -61,7 +61,7 @@ class Messages(ApprovalTest):
         for who, command, status, pattern in (
             (APP, f"key list {self.login('bad', 'mistyped')}", 12, "PIN incorrect; check the PIN"),
             ("client/other", create, 11, "the action create; .*policy explain"),
-            (APP, "cluster status", 11, "an operator may do that, so use --con"),
+            (APP, "cluster status", 11, "an operator may do that; use --con"),
             (APP, f"key show none {login}", 9, "no such key.*; see `keymoot key list`"),
             (APP, f"secret get none {login}", 9, "no such secret.*; see `keymoot secret list`"),
             (OFFICER, "key list --token none", 9, "no token 'none', or the policy hides it.*; see"),

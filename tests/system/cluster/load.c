@@ -466,7 +466,7 @@ static void start_module(const char *conf)
     setenv("KEYMOOT_CONF", conf, true);
     struct km_error error = {0};
     if (load_module(opt.module, &p11, &error) != KM_OK) {
-        fprintf(stderr, "load: %s: %s\n", opt.module, error.reason);
+        fprintf(stderr, "load: %s: %s\n", opt.module, error.cause);
         exit(1);
     }
 

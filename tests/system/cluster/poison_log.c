@@ -86,7 +86,7 @@ int main(int argc, char **argv)
     static struct km_server_conf conf;
     static struct km_disk_state state;
     struct km_disk *disk = NULL;
-    struct km_error error = {.reason = "usage: poison_log SERVER.CONF"};
+    struct km_error error = {.cause = "usage: poison_log SERVER.CONF"};
     char dir[4096];
 
     if (argc < 2 || km_server_conf_read(argv[1], &conf, &error))
@@ -105,6 +105,6 @@ int main(int argc, char **argv)
     return EXIT_SUCCESS;
 
 fail:
-    fprintf(stderr, "%s\n", error.reason);
+    fprintf(stderr, "%s\n", KM_ERROR_TEXT(&error));
     return EXIT_FAILURE;
 }

@@ -99,7 +99,7 @@ enum km_err km_attestation_check(const struct km_hsm_attestation *attestation,
 
     if (sk_X509_num(chain) <= 0 || sk_X509_num(anchors) <= 0)
         err = km_fail(error, KM_ERR_CORRUPT,
-                      "the %s contains no certificates; expected PEM, or PKCS#7 in DER",
+                      "the %s contains no certificates" KM_REMEDY "expected PEM, or PKCS#7 in DER",
                       sk_X509_num(chain) <= 0 ? "attestation" : "trust anchor file");
     else if (!leaf)
         err = km_fail(error, KM_ERR_DENIED,

@@ -65,7 +65,7 @@ enum km_err km_ceremony_connect(const struct km_hsm_conf *conf, struct km_librar
     if (memcmp(ret->token.model, GOOGLE_MODEL, strlen(GOOGLE_MODEL)) == 0)
         return km_fail(error, KM_ERR_UNSUPPORTED,
                        "Google's library for Cloud KMS and Cloud HSM cannot create the keys that "
-                       "keymoot needs, in any mode; use another HSM, or none");
+                       "keymoot needs, in any mode" KM_REMEDY "use another HSM, or none");
     return KM_OK;
 }
 
@@ -110,9 +110,9 @@ enum km_err km_ceremony_prove_sets(struct km_library *library,
         if (!set->is_retired && km_keyset_is_complete(set, expected->mode) &&
             !km_keyset_list_has(&sets.list, set))
             return km_fail(error, KM_ERR_CORRUPT,
-                           "key set %u does not work in the token after this command; run no "
-                           "ceremony on other HSMs of this kind, and restore the set from one of "
-                           "them or from the vendor's backup",
+                           "key set %u does not work in the token after this command" KM_REMEDY
+                           "run no ceremony on other HSMs of this kind, and restore the set from "
+                           "one of them or from the vendor's backup",
                            set->number);
     }
 
@@ -249,7 +249,8 @@ static enum km_err begin_rotation(const struct km_hsm_conf *conf, const char *so
     *ret_held = sets.list;
     KM_TRY(km_ceremony_require_set(conf, &sets, error));
     if (sets.list.n == KM_KEYSETS_MAX && !km_keyset_list_find(&sets.list, number))
-        return km_fail(error, KM_ERR_FULL, "this HSM has %d key sets; run keymoot hsm retire",
+        return km_fail(error, KM_ERR_FULL,
+                       "this HSM has %d key sets" KM_REMEDY "run keymoot hsm retire",
                        KM_KEYSETS_MAX);
     if (find_missing_twins(&sets, number, twins) == 0)
         return KM_OK;

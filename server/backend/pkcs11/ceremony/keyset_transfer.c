@@ -190,10 +190,10 @@ enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf,
 
     km_signed_fingerprint(&key->modulus, actual);
     if (strcmp(fingerprint, actual) != 0)
-        return km_fail(
-            error, KM_ERR_DENIED,
-            "the fingerprint of the request's transport key differs from the one you entered; the "
-            "request may have been replaced, so find the cause before you continue");
+        return km_fail(error, KM_ERR_DENIED,
+                       "the fingerprint of the request's transport key differs from the one you "
+                       "entered" KM_REMEDY
+                       "the request may have been replaced, so find the cause before you continue");
 
     KM_CLEANUP(km_freep) struct grant *grant = calloc(1, sizeof(*grant));
     if (!grant)
@@ -212,9 +212,9 @@ static enum km_err check_grant(const struct km_keyset_list *granted,
     if (granted->n == 0)
         return km_fail(error, KM_ERR_CORRUPT, "the grant contains no key sets");
     if (km_keyset_list_conflicts(granted, listed, error))
-        return km_fail(
-            error, KM_ERR_DENIED,
-            "the grant's key sets differ from the cluster's; choose a sponsor whose HSM is up");
+        return km_fail(error, KM_ERR_DENIED,
+                       "the grant's key sets differ from the cluster's" KM_REMEDY
+                       "choose a sponsor whose HSM is up");
     if (km_keyset_list_conflicts(held, granted, error))
         return KM_ERR_EXISTS;
 
@@ -270,8 +270,8 @@ static enum km_err import_grant(struct km_library *library, const struct km_keys
             continue;
         if (transport == KM_NO_OBJECT)
             return km_fail(error, KM_ERR_NOT_FOUND,
-                           "the grant is for a transport key that is not in this HSM; make a new "
-                           "request and take it to the sponsor");
+                           "the grant is for a transport key that is not in this HSM" KM_REMEDY
+                           "make a new request and take it to the sponsor");
 
         for (enum km_keyset_role role = 0; role < KM_KR_OF_SET && rv == CKR_OK; role++)
             if (km_keyset_has_role(set, role) && !km_keyset_has_role(own, role))

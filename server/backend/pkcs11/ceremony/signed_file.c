@@ -96,8 +96,8 @@ enum km_err km_signed_read(struct km_tls *self, const char *purpose,
                        self->cluster);
     if (km_is_revoked(ret_signer->name, ret_signer->tls_key))
         return km_fail(error, KM_ERR_DENIED,
-                       "the file was signed with the revoked key of the removed server %s; a "
-                       "successor needs a new key",
+                       "the file was signed with the revoked key of the removed server %s" KM_REMEDY
+                       "a successor needs a new key",
                        ret_signer->name);
     if (err != KM_OK)
         return km_fail(

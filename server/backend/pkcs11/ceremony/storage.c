@@ -182,17 +182,17 @@ static enum km_err decrypt(struct job *job, const struct km_secret *input, struc
         return km_fail(
             error, KM_ERR_UNSUPPORTED,
             "the HSM refuses C_DecryptInit for RSA-OAEP with %s, which this file needs regardless "
-            "of oaep_hash; restart no server; permit it in the HSM again and run `keymoot "
-            "master-key protect --protection hsm`, or see \"Lost hardware\" in "
-            "docs/reference/master-key.md",
+            "of oaep_hash" KM_REMEDY
+            "restart no server; permit it in the HSM again and run `keymoot master-key protect "
+            "--protection hsm`, or see \"Lost hardware\" in docs/reference/master-key.md",
             uses_sha1 ? "SHA-1" : "SHA-256");
 
     KM_TRY(km_ceremony_rv(failure, "decrypting the storage key", error));
-    return km_fail(
-        error, KM_ERR_NOT_FOUND,
-        "no key in the token decrypts it (%s); restart no server; connect its HSM, or run `keymoot "
-        "restore --master-key-only` (\"Lost hardware\" in docs/reference/master-key.md)",
-        job->keys.n > 0 ? KM_RV_NAME(rv) : "there is no such key");
+    return km_fail(error, KM_ERR_NOT_FOUND,
+                   "no key in the token decrypts it (%s)" KM_REMEDY
+                   "restart no server; connect its HSM, or run `keymoot restore --master-key-only` "
+                   "(\"Lost hardware\" in docs/reference/master-key.md)",
+                   job->keys.n > 0 ? KM_RV_NAME(rv) : "there is no such key");
 }
 
 static void job_fini(struct job *job)

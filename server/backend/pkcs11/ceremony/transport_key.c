@@ -169,9 +169,10 @@ enum km_err km_transport_check_so_pin(const struct km_hsm_conf *conf, const char
 {
     if (so_pin || !conf->quirks.has_trusted)
         return KM_OK;
-    return km_fail(error, KM_ERR_CONF,
-                   "this HSM wraps key sets only under trusted keys, which requires the SO PIN; "
-                   "use --so-pin-file FILE");
+    return km_fail(
+        error, KM_ERR_CONF,
+        "this HSM wraps key sets only under trusted keys, which requires the SO PIN" KM_REMEDY
+        "use --so-pin-file FILE");
 }
 
 enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__TransportKey *key,

@@ -393,10 +393,11 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Request *request
     CK_RV rv = km_object_request_run(p11, describe, request, ret);
 
     /* Only keymoot's own refusals come with a reason. */
-    if (error->reason[0] != '\0')
+    if (error->cause[0] != '\0')
         return KM_BE_UNSUPPORTED;
     if (rv == CKR_OBJECT_HANDLE_INVALID)
-        return km_p11_refuse(rv, "the object has changed or is gone; repeat the command", error);
+        return km_p11_refuse(rv, "the object has changed or is gone" KM_REMEDY "repeat the command",
+                             error);
 
     /* km_p11_map_error leaves most input errors without a reason. */
     if (km_fault_of(rv) == KM_FAULT_INPUT)

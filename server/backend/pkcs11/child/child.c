@@ -121,8 +121,8 @@ static bool reply_opened(struct km_ipc_channel *channel, enum km_err err, struct
     reply.result = err == KM_OK ? KM_BE_OK : KM_BE_UNAVAILABLE;
     reply.is_pin_refused = err == KM_ERR_DENIED;
     if (err != KM_OK) {
-        reply.reason = error->reason;
-        reply.cause_len = error->cause_len;
+        reply.reason = error->cause;
+        reply.remedy = error->remedy;
     }
     return km_ipc_send(channel, &reply.base) == KM_OK;
 }

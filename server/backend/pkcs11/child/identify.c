@@ -43,7 +43,8 @@ static bool is_refusal(CK_RV rv)
 static CK_RV refuse_unidentifiable(struct km_error *error)
 {
     return km_fail_rv(error, CKR_KEY_FUNCTION_NOT_PERMITTED,
-                      "the key permits no operation that identifies it; see docs/reference/hsm.md");
+                      "the key permits no operation that identifies it" KM_REMEDY
+                      "see docs/reference/hsm.md");
 }
 
 /* Signs, encrypts or decrypts, as `use` says. */
@@ -431,8 +432,8 @@ CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Metadata *
     ERR_clear_error();
     if (rv == CKR_OK && !found)
         return km_fail_rv(error, CKR_KEY_NEEDED,
-                          "the HSM has no supported public key or certificate for it; store one "
-                          "there, or use --public-key");
+                          "the HSM has no supported public key or certificate for it" KM_REMEDY
+                          "store one there, or use --public-key");
 
     *ret = found;
     return rv;

@@ -49,16 +49,17 @@ static CK_RV check_padding(struct km_p11 *p11, const Kml__Metadata *metadata,
         return CKR_OK;
 
     if (len <= HMAC_BLOCK_MIN)
-        return km_fail_rv(error, CKR_TEMPLATE_INCONSISTENT,
-                          "the HSM pads the keys that it wraps, so it cannot store an extractable "
-                          "secret key of %lu bytes; set CKA_EXTRACTABLE to false in the template, "
-                          "or use a multiple of 8 bytes",
-                          len);
+        return km_fail_rv(
+            error, CKR_TEMPLATE_INCONSISTENT,
+            "the HSM pads the keys that it wraps, so it cannot store an extractable secret key of "
+            "%lu bytes" KM_REMEDY
+            "set CKA_EXTRACTABLE to false in the template, or use a multiple of 8 bytes",
+            len);
 
     return km_fail_rv(error, CKR_TEMPLATE_INCONSISTENT,
                       "the HSM pads the keys that it wraps, so it cannot store a secret key of %lu "
-                      "bytes; use a multiple of 8 bytes, or set unsupported = builtin in [hsm] and "
-                      "generate or import the key",
+                      "bytes" KM_REMEDY "use a multiple of 8 bytes, or set unsupported = builtin "
+                      "in [hsm] and generate or import the key",
                       len);
 }
 
@@ -92,14 +93,15 @@ static const char *why_useless(const struct km_p11 *p11, const Kml__Metadata *me
     const ProtobufCBinaryData *allowed = km_metadata_value(metadata, CKA_ALLOWED_MECHANISMS);
 
     if (!km_p11_can_use_key_type(p11, metadata->key_type, nullptr))
-        return "the HSM has no mechanism for keys of this type; set unsupported = builtin in [hsm] "
-               "to store them in the built-in back end";
+        return "the HSM has no mechanism for keys of this type" KM_REMEDY
+               "set unsupported = builtin in [hsm] to store them in the built-in back end";
     if (!km_p11_can_use_key_type(p11, metadata->key_type, allowed))
-        return "the HSM has none of the mechanisms that the key allows; allow another, or set "
-               "unsupported = builtin in [hsm] to store the key in the built-in back end";
+        return "the HSM has none of the mechanisms that the key allows" KM_REMEDY
+               "allow another, or set unsupported = builtin in [hsm] to store the key in the "
+               "built-in back end";
     if (p11->library.conf->quirks.is_always_sensitive && only_derives(metadata))
-        return "keymoot cannot derive keys with this HSM, and the key has no other use; set "
-               "unsupported = builtin in [hsm] to store it in the built-in back end";
+        return "keymoot cannot derive keys with this HSM, and the key has no other use" KM_REMEDY
+               "set unsupported = builtin in [hsm] to store it in the built-in back end";
 
     return NULL;
 }
@@ -255,7 +257,8 @@ CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
                        attr.ulValueLen == sizeof(value);
     if (!is_reported && compute_check_value(p11, key, metadata->key_type, value) != CKR_OK)
         return given ? km_fail_rv(error, CKR_TEMPLATE_INCONSISTENT,
-                                  "the HSM cannot verify this key's CKA_CHECK_VALUE; omit it")
+                                  "the HSM cannot verify this key's CKA_CHECK_VALUE" KM_REMEDY
+                                  "omit it")
                      : CKR_OK;
 
     if (given && !km_bytes_equal(given->value, km_bytes(value, sizeof(value))))
@@ -356,8 +359,8 @@ static enum km_backend_result hide_wrap_error(enum km_backend_result result, CK_
     if (error->rv == CKR_KEY_NOT_WRAPPABLE)
         km_error_set(error,
                      "the HSM cannot wrap keys of this type, so wrap mode cannot generate or "
-                     "import them; create one with the HSM's tools and run keymoot hsm adopt, or "
-                     "set unsupported = builtin in [hsm]");
+                     "import them" KM_REMEDY "create one with the HSM's tools and run keymoot hsm "
+                     "adopt, or set unsupported = builtin in [hsm]");
     error->rv = rv;
     return result;
 }

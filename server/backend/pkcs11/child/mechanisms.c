@@ -72,7 +72,8 @@ static CK_MECHANISM_TYPE hsm_mechanism(const struct km_hsm_conf *conf, const str
 static CK_RV refuse_param(const struct km_mech *mech, const char *what, struct km_error *error)
 {
     return km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
-                      "%s: %s is not supported with keys in an HSM; omit it", mech->name, what);
+                      "%s: %s is not supported with keys in an HSM" KM_REMEDY "omit it", mech->name,
+                      what);
 }
 
 CK_RV km_p11_translate_mechanism(const struct km_hsm_conf *conf, const struct km_mech *mech,
@@ -153,15 +154,16 @@ enum km_backend_result km_p11_check_offered(const struct km_hsm_conf *conf,
     bool derives = mech->scheme == KM_MS_ECDH || mech->scheme == KM_MS_ENCRYPT_DATA;
 
     if (derives && conf->quirks.is_always_sensitive)
-        return km_p11_refuse(CKR_MECHANISM_INVALID,
-                             "keymoot cannot derive keys with this HSM, which reveals no derived "
-                             "value; keep the base key in the built-in back end",
-                             error);
+        return km_p11_refuse(
+            CKR_MECHANISM_INVALID,
+            "keymoot cannot derive keys with this HSM, which reveals no derived value" KM_REMEDY
+            "keep the base key in the built-in back end",
+            error);
     if ((mech->flags & CKF_GENERATE) != 0 && conf->quirks.generates_only_pairs)
         return km_p11_refuse(
             CKR_MECHANISM_INVALID,
-            "this HSM generates only key pairs; set unsupported = builtin in [hsm] "
-            "to store secret keys in the built-in back end",
+            "this HSM generates only key pairs" KM_REMEDY
+            "set unsupported = builtin in [hsm] to store secret keys in the built-in back end",
             error);
     return KM_BE_OK;
 }

@@ -184,6 +184,7 @@ enum km_backend_result km_p11_remove(struct km_p11 *p11, Kmh__Request *request,
     CK_RV rv = km_object_request_run(p11, remove_orphan, request, ret);
 
     if (rv == CKR_OBJECT_HANDLE_INVALID)
-        return km_p11_refuse(rv, "the object has changed or is gone; repeat the command", error);
+        return km_p11_refuse(rv, "the object has changed or is gone" KM_REMEDY "repeat the command",
+                             error);
     return km_p11_map_error(p11, rv, "destroying an object", KM_BE_REFUSED, error);
 }

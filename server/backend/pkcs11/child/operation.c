@@ -120,13 +120,14 @@ static CK_RV check_rsa_signature(struct km_p11 *p11, struct km_loaded_key *key,
         return CKR_OK;
 
     if (mech->scheme == KM_MS_PSS)
-        return km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
-                          "%s: the HSM ignores this salt length or mask generation function; use "
-                          "the hash's own length and MGF1 with the same hash",
-                          mech->name);
+        return km_fail_rv(
+            error, CKR_MECHANISM_PARAM_INVALID,
+            "%s: the HSM ignores this salt length or mask generation function" KM_REMEDY
+            "use the hash's own length and MGF1 with the same hash",
+            mech->name);
     return km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
-                      "%s: the HSM has changed the data before signing it; use SHA-256, SHA-384 or "
-                      "SHA-512, with a DigestInfo",
+                      "%s: the HSM has changed the data before signing it" KM_REMEDY
+                      "use SHA-256, SHA-384 or SHA-512, with a DigestInfo",
                       mech->name);
 }
 
@@ -138,8 +139,8 @@ static CK_RV begin_gcm(enum km_hsm_gcm_iv source, const Kmw__Mechanism *param, C
         return CKR_OK;
     if (!param->generate_iv)
         return km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
-                          "this HSM does not encrypt with a given GCM IV; use a generated "
-                          "IV, or a key of the built-in back end");
+                          "this HSM does not encrypt with a given GCM IV" KM_REMEDY
+                          "use a generated IV, or a key of the built-in back end");
 
     memset(gcm->pIv, 0, gcm->ulIvLen);
     if (source == KM_HSM_IV_APPENDED)
@@ -160,14 +161,16 @@ static CK_RV finish_gcm(enum km_hsm_gcm_iv source, const Kmw__CryptoRequest *use
     if (result->len != len + appended_len ||
         (!param->generate_iv && memcmp(iv, param->iv.data, param->iv.len) != 0))
         return km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
-                          "the HSM ignores the given GCM IV or tag length; check gcm_iv in [hsm]");
+                          "the HSM ignores the given GCM IV or tag length" KM_REMEDY
+                          "check gcm_iv in [hsm]");
     if (!param->generate_iv || appended_len > 0)
         return CKR_OK;
 
     /* With a wrong setting, all encryptions would have the same IV, which breaks GCM. */
     if (memcmp(iv, zeros, param->iv.len) == 0)
         return km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
-                          "the HSM did not choose a GCM IV; set gcm_iv = caller in [hsm]");
+                          "the HSM did not choose a GCM IV" KM_REMEDY
+                          "set gcm_iv = caller in [hsm]");
 
     memcpy(result->data + len, iv, param->iv.len);
     result->len += param->iv.len;
@@ -201,8 +204,8 @@ static CK_RV perform(struct km_p11 *p11, struct km_loaded_key *key, const struct
             : 0;
     if (p11->library.conf->quirks.has_small_buffer && in.len > SMALL_BUFFER_INPUT_MAX + padding)
         return km_fail_rv(error, CKR_DATA_LEN_RANGE,
-                          "%zu bytes would occupy this HSM for too long; send at most %d at a "
-                          "time, or use a key of the built-in back end",
+                          "%zu bytes would occupy this HSM for too long" KM_REMEDY
+                          "send at most %d at a time, or use a key of the built-in back end",
                           in.len, SMALL_BUFFER_INPUT_MAX);
 
     CK_ULONG out_len =

@@ -63,7 +63,7 @@ enum km_backend_result km_p11_report_refusal(struct km_p11 *p11, CK_RV rv, const
     if (rv == CKR_OK)
         km_error_set(error,
                      "%s: the new record was discarded because it does not load as the same key in "
-                     "this HSM; run keymoot hsm check",
+                     "this HSM" KM_REMEDY "run keymoot hsm check",
                      action);
     else
         km_refusal_explain(&p11->library, rv, action, can_wait, error);
@@ -103,7 +103,7 @@ static enum km_backend_result map_error(struct km_p11 *p11, CK_RV rv, const char
                                         struct km_error *error)
 {
     /* A request starts without a reason. The HSM gives none, but keymoot's own checks do. */
-    bool is_explained = error->reason[0] != '\0';
+    bool is_explained = error->cause[0] != '\0';
     enum km_backend_result result;
 
     if (rv == KM_CKR_RECORD_FAILED || rv == CKR_KEY_FUNCTION_NOT_PERMITTED)
@@ -187,11 +187,11 @@ static enum km_backend_result map_health(CK_RV rv, struct km_error *error)
 
     error->rv = CKR_DEVICE_ERROR;
     if (rv == KM_CKR_BUSY) {
-        km_error_set(error, "the HSM is throttling calls; reduce its load, or add HSMs");
+        km_error_set(error, "the HSM is throttling calls" KM_REMEDY "reduce its load, or add HSMs");
         return KM_BE_RETRY_OTHER;
     }
 
-    if (error->reason[0] == '\0')
+    if (error->cause[0] == '\0')
         km_error_set(error, "the HSM failed its health check: %s", KM_RV_NAME(rv));
     return KM_BE_UNAVAILABLE;
 }
@@ -274,8 +274,8 @@ static enum km_backend_result retire(struct km_p11 *p11, Kmh__Request *request,
     CK_RV rv = km_p11_find_listed_keysets(p11, &listed, &sets);
     unsigned current = km_keyset_list_newest(&listed);
     if (rv == CKR_OK && !km_keyset_list_has(&sets.list, km_keyset_list_find(&listed, current))) {
-        km_fail_rv(error, CKR_ACTION_PROHIBITED, "this HSM lacks key set %u; run keymoot hsm join",
-                   current);
+        km_fail_rv(error, CKR_ACTION_PROHIBITED,
+                   "this HSM lacks key set %u" KM_REMEDY "run keymoot hsm join", current);
         return KM_BE_ARG;
     }
 
@@ -357,7 +357,8 @@ static enum km_backend_result execute_on_tpm(struct km_p11 *p11, Kmh__Request *r
     enum km_backend_result result = execute(p11, request, ret, error);
     pthread_mutex_unlock(&p11->tpm_lock);
     if (result == KM_BE_NO_SPACE) {
-        km_error_set(error, "the TPM has no room for another key; restarting its library");
+        km_error_set(error,
+                     "the TPM has no room for another key" KM_REMEDY "restarting its library");
         ret->message.needs_restart = true;
         return KM_BE_UNAVAILABLE;
     }
@@ -405,8 +406,8 @@ void km_p11_execute(struct km_p11 *p11, Kmh__Request *request, struct km_p11_rep
         km_key_cache_evict(p11->cache, request->object);
 
     ret->message.rv = error->rv;
-    ret->message.reason = error->reason;
-    ret->message.cause_len = error->cause_len;
+    ret->message.reason = error->cause;
+    ret->message.remedy = error->remedy;
     ret->message.failure = error->hsm.kind;
     ret->message.refused_mechanism = error->hsm.mechanism;
     ret->message.refused_attribute = error->hsm.attribute;

@@ -159,8 +159,8 @@ static CK_RV check_len_to_wrap(struct km_p11 *p11, const Kmh__Request *request,
     if (km_p11_wraps_len(p11, len))
         return CKR_OK;
     return km_fail_rv(error, CKR_KEY_SIZE_RANGE,
-                      "the HSM pads the keys that it wraps; it can wrap only secret keys whose "
-                      "length is a multiple of 8 bytes");
+                      "the HSM pads the keys that it wraps" KM_REMEDY
+                      "it can wrap only secret keys whose length is a multiple of 8 bytes");
 }
 
 static CK_RV wrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
@@ -236,8 +236,8 @@ enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Request *request,
     if (request->other && km_hsm_is_native(request->other) &&
         p11->library.conf->quirks.clones_by_export)
         return km_p11_refuse(CKR_KEY_NOT_WRAPPABLE,
-                             "keys in an HSM that clones by export cannot be wrapped; keep keys "
-                             "that must be exported in the built-in back end",
+                             "keys in an HSM that clones by export cannot be wrapped" KM_REMEDY
+                             "keep keys that must be exported in the built-in back end",
                              error);
 
     if (request->object->seal.len > 0) /* a public key has no seal */
@@ -313,8 +313,8 @@ static CK_RV describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
                              CK_ULONG len, Kml__Metadata *metadata, struct km_error *error)
 {
     if (len == 0) {
-        km_error_set(error, "the HSM does not report the length of the unwrapped key; add "
-                            "CKA_VALUE_LEN to the template");
+        km_error_set(error, "the HSM does not report the length of the unwrapped key" KM_REMEDY
+                            "add CKA_VALUE_LEN to the template");
         return CKR_TEMPLATE_INCOMPLETE;
     }
 
@@ -605,15 +605,16 @@ enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Request *request,
     if (request->metadata->class_ == CKO_PRIVATE_KEY && request->metadata->key_type != CKK_RSA &&
         request->metadata->key_type != CKK_EC)
         return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT,
-                             "only RSA and EC private keys can be unwrapped into an HSM; use an "
-                             "unwrapping key of the built-in back end, or keymoot hsm adopt",
+                             "only RSA and EC private keys can be unwrapped into an HSM" KM_REMEDY
+                             "use an unwrapping key of the built-in back end, or keymoot hsm adopt",
                              error);
 
     if (km_p11_is_readable(request->metadata) && p11->library.conf->quirks.is_always_sensitive)
-        return km_p11_refuse(CKR_TEMPLATE_INCONSISTENT,
-                             "this HSM reveals no key's value, so it cannot unwrap a readable key; "
-                             "set CKA_SENSITIVE, or use an unwrapping key of the built-in back end",
-                             error);
+        return km_p11_refuse(
+            CKR_TEMPLATE_INCONSISTENT,
+            "this HSM reveals no key's value, so it cannot unwrap a readable key" KM_REMEDY
+            "set CKA_SENSITIVE, or use an unwrapping key of the built-in back end",
+            error);
     if (!km_p11_is_readable(request->metadata) && !km_p11_can_store(p11, request->metadata, error))
         return KM_BE_UNSUPPORTED;
 

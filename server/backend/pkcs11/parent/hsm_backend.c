@@ -54,10 +54,9 @@ static void read_status(struct hsm *h, struct km_hsm_status *ret, struct km_keys
 
     if (ret_listed->n == 0) {
         ret->state = KM_HSM_STARTING;
-        snprintf(ret->reason, sizeof(ret->reason), "its key set is not in the log yet");
+        km_error_set(&ret->problem, "its key set is not in the log yet");
     } else if (!km_keyset_list_admits(&ret->sets, ret_listed, &error)) {
-        snprintf(ret->reason, sizeof(ret->reason), "%s", error.reason);
-        ret->cause_len = error.cause_len;
+        km_error_copy(&ret->problem, &error);
         ret->state = KM_HSM_REFUSED;
     }
 }
@@ -74,8 +73,8 @@ static bool admit(struct hsm *h, uint32_t *ret_set, struct km_error *error)
 
     read_status(h, &status, &listed);
     if (status.state != KM_HSM_UP) {
-        km_error_copy(error, status.reason, status.cause_len);
-        km_error_set(error, "the HSM is %s: %s", km_hsm_state_name(status.state), error->reason);
+        km_error_copy(error, &status.problem);
+        km_error_amend(error, "the HSM is %s: %s", km_hsm_state_name(status.state), error->cause);
         return false;
     }
 
@@ -86,7 +85,7 @@ static bool admit(struct hsm *h, uint32_t *ret_set, struct km_error *error)
     if (km_keyset_list_has(&status.sets, km_keyset_list_find(&listed, *ret_set)))
         return true;
 
-    km_error_set(error, "this HSM lacks key set %u; run keymoot hsm join", *ret_set);
+    km_error_set(error, "this HSM lacks key set %u" KM_REMEDY "run keymoot hsm join", *ret_set);
     return false;
 }
 
@@ -273,7 +272,7 @@ static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kmh__
         return result;
 
     error->rv = km_unwrap_refusal(error);
-    km_error_set(error, "%s; an HSM may also need CKA_EXTRACTABLE set to false", error->reason);
+    km_error_advise(error, "an HSM may also need CKA_EXTRACTABLE set to false");
     return KM_BE_ARG;
 }
 

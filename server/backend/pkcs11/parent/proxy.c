@@ -395,7 +395,7 @@ enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret
                        "%s: the library crashed or exited while it was being loaded",
                        conf->library);
     if (reply->result != KM_BE_OK) {
-        km_error_copy(error, reply->reason, reply->cause_len);
+        km_error_assign(error, reply->reason, reply->remedy);
         return KM_ERR_CONF;
     }
 

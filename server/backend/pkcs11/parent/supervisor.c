@@ -62,14 +62,13 @@ bool km_supervisor_has_backlog(struct km_supervisor *supervisor)
     return supervisor->progress_ms > 0 && km_now_ms() - supervisor->progress_ms < REQUEST_MS;
 }
 
-static void set_state(struct km_supervisor *supervisor, enum km_hsm_state state, const char *reason,
-                      uint32_t cause_len)
+static void set_state(struct km_supervisor *supervisor, enum km_hsm_state state,
+                      const struct km_error *problem)
 {
     pthread_mutex_lock(&supervisor->lock);
     enum km_hsm_state old = supervisor->status.state;
     supervisor->status.state = state;
-    snprintf(supervisor->status.reason, sizeof(supervisor->status.reason), "%s", reason);
-    supervisor->status.cause_len = cause_len;
+    km_error_copy(&supervisor->status.problem, problem);
     pthread_cond_broadcast(&supervisor->free);
     pthread_mutex_unlock(&supervisor->lock);
 
@@ -80,7 +79,7 @@ static void set_state(struct km_supervisor *supervisor, enum km_hsm_state state,
     else
         km_log(KM_LOG_ERROR, "the HSM %s is %s: %s", supervisor->conf->token,
                state == KM_HSM_STOPPED ? "stopped until its PIN's file changes" : "unavailable",
-               reason);
+               KM_ERROR_TEXT(problem));
 }
 
 /* --- the child process --- */
@@ -177,7 +176,7 @@ static bool check_reply(enum km_err err, const Kmh__Reply *reply, struct km_erro
     else if (reply->result == KM_BE_NO_MEMORY && reply->reason[0] == '\0')
         km_error_set(error, "the HSM process is out of memory");
     else
-        km_error_copy(error, reply->reason, reply->cause_len);
+        km_error_assign(error, reply->reason, reply->remedy);
     return false;
 }
 
@@ -202,7 +201,8 @@ static bool should_await_login(struct km_supervisor *supervisor, unsigned waited
     if (waited_ms < OPEN_MS + supervisor->failover_ms)
         return true;
 
-    set_state(supervisor, KM_HSM_UNAVAILABLE, "the HSM has not answered the login yet", 0);
+    set_state(supervisor, KM_HSM_UNAVAILABLE,
+              &(struct km_error){.cause = "the HSM has not answered the login yet"});
     return !supervisor->did_log_in;
 }
 
@@ -281,7 +281,7 @@ static bool is_queued(struct km_supervisor *supervisor, int64_t sent_ms)
     pthread_mutex_lock(&supervisor->lock);
     bool is_working = km_supervisor_has_backlog(supervisor) ||
                       (supervisor->n_busy > 0 && km_now_ms() - sent_ms < REQUEST_MS);
-    bool has_failed = supervisor->failure.reason[0] != '\0' || is_child_stopped(supervisor);
+    bool has_failed = supervisor->failure.cause[0] != '\0' || is_child_stopped(supervisor);
     pthread_mutex_unlock(&supervisor->lock);
 
     return is_working && !has_failed;
@@ -300,7 +300,8 @@ static enum km_err await_late_status(struct km_supervisor *supervisor, Kmh__Repl
         if (mark_busy(supervisor) || is_queued(supervisor, sent_ms))
             unexplained_ms = 0;
         else if (unexplained_ms >= SLOW_MS)
-            set_state(supervisor, KM_HSM_UNAVAILABLE, "the health check timed out", 0);
+            set_state(supervisor, KM_HSM_UNAVAILABLE,
+                      &(struct km_error){.cause = "the health check timed out"});
 
         err = km_supervisor_receive(&supervisor->control, SLICE_MS, ret);
     }
@@ -366,14 +367,14 @@ static bool check_health(struct km_supervisor *supervisor, struct km_error *erro
 
     if (check_reply(err, reply, error)) {
         km_supervisor_take_status(supervisor, reply->status);
-        set_state(supervisor, KM_HSM_UP, "", 0);
+        set_state(supervisor, KM_HSM_UP, &(struct km_error){.cause = ""});
         return true;
     }
 
     /* A new process would only add to the load of an HSM that is throttling calls. */
     bool is_throttled = err == KM_OK && reply->result == KM_BE_RETRY_OTHER;
     if (is_throttled)
-        set_state(supervisor, KM_HSM_UNAVAILABLE, error->reason, error->cause_len);
+        set_state(supervisor, KM_HSM_UNAVAILABLE, error);
     return is_throttled;
 }
 
@@ -386,7 +387,7 @@ static bool sleep_until_event(struct km_supervisor *supervisor, unsigned ms)
     int rc = 0;
 
     pthread_mutex_lock(&supervisor->lock);
-    while (!supervisor->is_stopping && supervisor->failure.reason[0] == '\0' && rc == 0)
+    while (!supervisor->is_stopping && supervisor->failure.cause[0] == '\0' && rc == 0)
         rc = pthread_cond_timedwait(&supervisor->wake, &supervisor->lock, &until);
     bool should_continue = !supervisor->is_stopping;
     pthread_mutex_unlock(&supervisor->lock);
@@ -468,7 +469,7 @@ static bool await_key_set(struct km_supervisor *supervisor, struct km_error *err
     }
 
     while (result == KM_BE_RETRY_OTHER) {
-        set_state(supervisor, KM_HSM_UNAVAILABLE, error->reason, error->cause_len);
+        set_state(supervisor, KM_HSM_UNAVAILABLE, error);
         if (!await_next_search(supervisor, login_ms))
             return false;
         result = search(supervisor, false /* is_thorough */, error);
@@ -496,7 +497,7 @@ static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct
     memcpy(supervisor->idle, channels + KM_HSM_FIRST_REQUEST_CHANNEL, n * sizeof(channels[0]));
     supervisor->n_idle = n;
     supervisor->wants_rescan = false;
-    supervisor->failure.reason[0] = '\0';
+    supervisor->failure.cause[0] = '\0';
     pthread_mutex_unlock(&supervisor->lock);
 
     /* The child replies when it has loaded the library and found the token. */
@@ -536,11 +537,11 @@ static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct
 static bool take_failure(struct km_supervisor *supervisor, struct km_error *error)
 {
     pthread_mutex_lock(&supervisor->lock);
-    bool has_failed = supervisor->failure.reason[0] != '\0';
+    bool has_failed = supervisor->failure.cause[0] != '\0';
     if (has_failed)
         *error = supervisor->failure;
 
-    supervisor->failure.reason[0] = '\0';
+    supervisor->failure.cause[0] = '\0';
     pthread_mutex_unlock(&supervisor->lock);
     return has_failed;
 }
@@ -591,13 +592,12 @@ static void *supervise(void *arg)
         }
 
         pthread_mutex_lock(&supervisor->lock);
-        supervisor->failure.reason[0] = '\0';
+        supervisor->failure.cause[0] = '\0';
         is_stopping = supervisor->is_stopping;
         supervisor->status.restarts += !is_stopping;
         pthread_mutex_unlock(&supervisor->lock);
         if (!is_stopping)
-            set_state(supervisor, is_refused ? KM_HSM_STOPPED : KM_HSM_UNAVAILABLE, error.reason,
-                      error.cause_len);
+            set_state(supervisor, is_refused ? KM_HSM_STOPPED : KM_HSM_UNAVAILABLE, &error);
 
         stop_child(supervisor);
         if (!is_stopping && is_refused)
@@ -685,7 +685,7 @@ enum km_err km_supervisor_new(const struct km_hsm_conf *conf, struct km_supervis
     TAILQ_INIT(&supervisor->generating);
     km_ipc_init(&supervisor->control, -1);
     km_ipc_init(&supervisor->progress, -1);
-    snprintf(supervisor->status.reason, sizeof(supervisor->status.reason), "connecting to the HSM");
+    km_error_set(&supervisor->status.problem, "connecting to the HSM");
     pthread_mutex_init(&supervisor->lock, NULL);
     km_cond_init_monotonic(&supervisor->wake);
     km_cond_init_monotonic(&supervisor->free);

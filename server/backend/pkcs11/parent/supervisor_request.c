@@ -62,8 +62,8 @@ static bool take_channel(struct km_supervisor *supervisor, struct km_ipc_channel
     } else if (supervisor->status.state == KM_HSM_UP) {
         km_error_set(error, "the HSM is busy");
     } else {
-        km_error_copy(error, supervisor->status.reason, supervisor->status.cause_len);
-        km_error_set(error, "the HSM is unavailable: %s", error->reason);
+        km_error_copy(error, &supervisor->status.problem);
+        km_error_amend(error, "the HSM is unavailable: %s", error->cause);
     }
 
     pthread_mutex_unlock(&supervisor->lock);
@@ -74,11 +74,11 @@ static bool take_channel(struct km_supervisor *supervisor, struct km_ipc_channel
 static void report_failure(struct km_supervisor *supervisor, unsigned incarnation,
                            const struct km_error *error)
 {
-    if (incarnation != supervisor->incarnation || supervisor->failure.reason[0] != '\0')
+    if (incarnation != supervisor->incarnation || supervisor->failure.cause[0] != '\0')
         return;
 
     km_error_set(&supervisor->failure, "%s",
-                 error->reason[0] != '\0' ? error->reason : "a request failed");
+                 error->cause[0] != '\0' ? KM_ERROR_TEXT(error) : "a request failed");
     pthread_cond_signal(&supervisor->wake);
 }
 
@@ -133,7 +133,7 @@ static void explain(enum km_err err, const Kmh__Reply *reply, struct km_error *e
         km_error_set(error, "the HSM process %s",
                      err == KM_ERR_TIMEOUT ? "did not respond in time" : "crashed or exited");
     else if (reply->reason[0] != '\0')
-        km_error_copy(error, reply->reason, reply->cause_len);
+        km_error_assign(error, reply->reason, reply->remedy);
 
     if (err == KM_OK)
         error->hsm = (struct km_hsm_failure){
@@ -217,7 +217,8 @@ static void defer_removal(struct km_supervisor *supervisor, const Kmh__Request *
         supervisor->status.state == KM_HSM_UP || request->op == KMH__REQUEST__OP__FORGET;
     if (copy && is_needed && supervisor->n_deferred < DEFERRED_MAX) {
         supervisor->deferred[supervisor->n_deferred++] = KM_TAKE(copy);
-        km_error_set(error, "the HSM is busy; the server will try again when it is free");
+        km_error_set(error,
+                     "the HSM is busy" KM_REMEDY "the server will try again when it is free");
     }
 
     pthread_mutex_unlock(&supervisor->lock);
@@ -352,7 +353,7 @@ Kmh__Reply *km_supervisor_request(struct km_supervisor *supervisor, const Kmh__R
     unsigned incarnation;
     enum km_err err;
 
-    error->reason[0] = '\0';
+    error->cause[0] = '\0';
     if (!take_channel(supervisor, &channel, &incarnation, error)) {
         defer_removal(supervisor, request, error);
         return NULL;

@@ -364,17 +364,18 @@ void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_
     }
 
     const struct km_keyset_info *set = &sets->list.sets[sets->list.n - 1];
-    const char *problem = "is incomplete; repeat the interrupted command, or run keymoot hsm join";
+    const char *problem =
+        "is incomplete" KM_REMEDY "repeat the interrupted command, or run keymoot hsm join";
 
     if (set->is_damaged)
-        problem = "has a duplicate label or an unusable key; check wrap_mechanism in [hsm], or run "
-                  "keymoot hsm discard";
+        problem = "has a duplicate label or an unusable key" KM_REMEDY
+                  "check wrap_mechanism in [hsm], or run keymoot hsm discard";
     else if (km_keyset_is_complete(set, KM_HSM_WRAP))
-        problem = "was made in wrap mode; set mode = wrap in [hsm] and restart";
+        problem = "was made in wrap mode" KM_REMEDY "set mode = wrap in [hsm] and restart";
     else if (km_keyset_is_complete(set, KM_HSM_NATIVE))
-        problem = "was made in native mode; set mode = native in [hsm] and restart";
+        problem = "was made in native mode" KM_REMEDY "set mode = native in [hsm] and restart";
     km_error_set_constant(error, problem);
-    km_error_set(error, "key set %u in this HSM %s", set->number, error->reason);
+    km_error_amend(error, "key set %u in this HSM %s", set->number, error->cause);
 }
 
 /* --- generating and destroying --- */

@@ -86,7 +86,7 @@ static void append_label(struct km_error *list, CK_TOKEN_INFO info)
         len--;
     km_sanitize_bytes(info.label, len);
     if (len > 0)
-        km_error_set(list, "%s \"%.*s\"", list->reason, (int)len, info.label);
+        km_error_set(list, "%s \"%.*s\"", list->cause, (int)len, info.label);
 }
 
 static enum km_err find_slot(struct km_library *library, struct km_error *error)
@@ -118,14 +118,15 @@ static enum km_err find_slot(struct km_library *library, struct km_error *error)
         return KM_OK;
     if (n_found > 1)
         return km_fail(error, KM_ERR_NOT_FOUND,
-                       "the HSM has more than one token \"%s\"; set token = serial:NUMBER in [hsm]",
+                       "the HSM has more than one token \"%s\"" KM_REMEDY
+                       "set token = serial:NUMBER in [hsm]",
                        library->conf->token);
 
-    return km_fail(error, KM_ERR_NOT_FOUND, "the HSM has no token \"%s\"; %s%s",
+    return km_fail(error, KM_ERR_NOT_FOUND, "the HSM has no token \"%s\"" KM_REMEDY "%s%s",
                    library->conf->token,
-                   labels.reason[0] ? "set token in [hsm] to one of"
-                                    : "create it, or check the library's configuration",
-                   labels.reason);
+                   labels.cause[0] ? "set token in [hsm] to one of"
+                                   : "create it, or check the library's configuration",
+                   labels.cause);
 }
 
 /* Yubico's C_Finalize leaves the session open in the device, which has only 16. */
@@ -308,8 +309,8 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
         return km_fail(error, KM_ERR_DENIED, "the HSM's %s is locked", pin_name);
     if ((library->token.flags & flags[user].last) != 0)
         return km_fail(error, KM_ERR_DENIED,
-                       "one more wrong attempt would lock the HSM's %s; log in with another tool "
-                       "first to reset the counter",
+                       "one more wrong attempt would lock the HSM's %s" KM_REMEDY
+                       "log in with another tool first to reset the counter",
                        pin_name);
 
     if (km_pin_read(source, &pin, error) != KM_OK)
@@ -332,7 +333,8 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
     }
     if (rv == CKR_USER_PIN_NOT_INITIALIZED)
         return km_fail(error, KM_ERR_DENIED,
-                       "the HSM's token has no user PIN; set it to the PIN from %s", source);
+                       "the HSM's token has no user PIN" KM_REMEDY "set it to the PIN from %s",
+                       source);
     if (km_fault_of(rv) == KM_FAULT_PIN)
         return km_fail(error, KM_ERR_DENIED, "the HSM rejected the %s from %s: %s", pin_name,
                        source, KM_RV_NAME(rv));

@@ -157,7 +157,7 @@ void km_refusal_explain(struct km_library *library, CK_RV rv, const char *action
         if (rv == KM_CKR_BUSY)
             km_error_set(error,
                          "%s: the HSM keeps returning CKR_FUNCTION_FAILED, as it does when it is "
-                         "busy; try again, or see the library's log",
+                         "busy" KM_REMEDY "try again, or see the library's log",
                          action);
         else
             km_error_set(error, "%s: the HSM returned %s", action, KM_RV_NAME(rv));
@@ -185,6 +185,6 @@ void km_refusal_explain(struct km_library *library, CK_RV rv, const char *action
         .attribute = attribute != KM_NO_ATTRIBUTE ? attribute : 0,
         .is_missing = is_missing,
     };
-    km_error_set(error, "%s: the HSM refuses %s%s%s: %s; %s", action, call.function, mechanism,
-                 cause, KM_RV_NAME(rv), remedy);
+    km_error_set(error, "%s: the HSM refuses %s%s%s: %s" KM_REMEDY "%s", action, call.function,
+                 mechanism, cause, KM_RV_NAME(rv), remedy);
 }

@@ -33,9 +33,9 @@
 #define COPIES_MAX 4
 #define COPY_NAME_MAX (UINT64_C(1) << 53) /* exact in the JSON of the audit log */
 
-#define UNKNOWN_FINGERPRINT                                                                     \
-    "no key set of the cluster has this fingerprint; `keymoot backup verify` prints it on the " \
-    "spare HSM's machine"
+#define UNKNOWN_FINGERPRINT                                    \
+    "no key set of the cluster has this fingerprint" KM_REMEDY \
+    "`keymoot backup verify` prints it on the spare HSM's machine"
 
 /* --- custodians --- */
 
@@ -110,8 +110,8 @@ static enum km_flow refuse_revoked_custodians(struct km_call *call)
         if (km_store_standing(call->service->store, &custodian) != KM_STANDING_ACTIVE)
             return km_call_rv(
                 call, CKR_ARGUMENTS_BAD,
-                "the certificate of %s is revoked or suspended, so no backup was written; name "
-                "another custodian in --custodians",
+                "the certificate of %s is revoked or suspended, so no backup was written" KM_REMEDY
+                "name another custodian in --custodians",
                 identity.who);
     }
 
@@ -312,7 +312,7 @@ static enum km_flow read_piece(struct km_call *call, Kmw__BackupReply *out)
     } else if (strcmp(copy->identity, call->identity->uri) != 0 || in->index != copy->index) {
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the snapshot has expired, was replaced by another backup, or is on "
-                          "another server; start the backup again");
+                          "another server" KM_REMEDY "start the backup again");
     }
 
     copy->used_ms = km_now_ms();

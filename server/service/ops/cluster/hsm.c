@@ -58,7 +58,8 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
     out->hsms_up = report.n_hsms_up;
     out->hsms_needed = report.n_hsms_needed;
     out->records_to_rewrap = report.n_records_left;
-    out->reason = copy_text(call, status.state == KM_HSM_UP ? report.warning : status.reason);
+    out->reason = copy_text(call, status.state == KM_HSM_UP ? report.warning
+                                                            : KM_ERROR_TEXT(&status.problem));
 
     km_keygen_report(out);
     if (status.state == KM_HSM_UP && status.is_busy) {

@@ -85,11 +85,11 @@ static enum km_flow require_hsm(struct km_call *call)
         return KM_FLOW_CONTINUE;
     if (call->service->conf.is_hsm_for_master_key)
         return km_call_rv(call, CKR_FUNCTION_FAILED,
-                          "this server's HSM only encrypts the master key; change `mode` in [hsm] "
-                          "(docs/reference/hsm.md)");
-    return km_call_rv(
-        call, CKR_FUNCTION_FAILED,
-        "this server has no HSM; restart it with an [hsm] section (docs/reference/hsm.md)");
+                          "this server's HSM only encrypts the master key" KM_REMEDY
+                          "change `mode` in [hsm] (docs/reference/hsm.md)");
+    return km_call_rv(call, CKR_FUNCTION_FAILED,
+                      "this server has no HSM" KM_REMEDY
+                      "restart it with an [hsm] section (docs/reference/hsm.md)");
 }
 
 /* As km_call_backend, for a request that only this server can answer: the verdict is BUSY
@@ -98,7 +98,7 @@ static enum km_flow local_hsm_result(struct km_call *call, enum km_backend_resul
                                      struct km_error *error)
 {
     if (result == KM_BE_UNAVAILABLE || result == KM_BE_RETRY_OTHER)
-        return km_call_busy(call, error->reason);
+        return km_call_busy(call, KM_ERROR_TEXT(error));
 
     error->rv = CKR_FUNCTION_FAILED;
     return km_call_backend(call, result, error);
@@ -245,9 +245,10 @@ static enum km_flow check_kind(struct km_call *call, Kmw__HsmObject__Kind kind)
         if (has_adopted_record(call, call->in->hsm_adopt->object->id.data))
             return KM_FLOW_CONTINUE;
         if (!km_service_has_object(call->service, call->in->hsm_adopt->object->id.data))
-            return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                              "it is a native key that was destroyed and is not erased yet; see "
-                              "`keymoot key list --destroyed`");
+            return km_call_rv(
+                call, CKR_ACTION_PROHIBITED,
+                "it is a native key that was destroyed and is not erased yet" KM_REMEDY
+                "see `keymoot key list --destroyed`");
 
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "it is a native key that already belongs to a token");

@@ -111,8 +111,8 @@ static enum km_flow refuse_hsm(struct km_call *call, const char *server, const c
 {
     return km_call_rv(
         call, CKR_ACTION_PROHIBITED,
-        "the HSM of server %.64s (%.16s) is not known to have key set %u; start that server "
-        "and see keymoot hsm status there, or remove it if it is lost",
+        "the HSM of server %.64s (%.16s) is not known to have key set %u" KM_REMEDY
+        "start that server and see keymoot hsm status there, or remove it if it is lost",
         server, state, number);
 }
 

@@ -59,7 +59,7 @@ static void add_files(struct status *status, struct km_service *service)
 
         kmw__master_key_file__init(message);
         message->source = (char *)service->conf.master_keys[i];
-        message->error = file->error.reason;
+        message->error = km_error_flatten(&file->error);
         if (file->has_key)
             message->check = km_bytes(file->check, sizeof(file->check));
     }
@@ -206,8 +206,8 @@ static enum km_flow commit_state(struct km_call *call, Kml__MasterKeyState *stat
 static enum km_flow refuse_missing_key(struct km_call *call)
 {
     return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                      "this server lacks the new master key; install it as its next_master_key, or "
-                      "repeat `rotate --generate`");
+                      "this server lacks the new master key" KM_REMEDY
+                      "install it as its next_master_key, or repeat `rotate --generate`");
 }
 
 /* Every report and every switch passes here: a restart must be able to read the key. */
@@ -225,8 +225,8 @@ static enum km_flow sync_key_file(struct km_call *call, ProtobufCBinaryData chec
             continue;
         if (is_switch && files[i].has_hidden_bytes)
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                              "the new passphrase's file has " KM_HIDDEN_BYTES
-                              "; save it without them on each server");
+                              "the new passphrase's file has " KM_HIDDEN_BYTES KM_REMEDY
+                              "save it without them on each server");
         if (!files[i].is_synced)
             return km_call_error(call, CKR_FUNCTION_FAILED, &files[i].error);
         if (files[i].is_encrypted && ops->step &&
@@ -269,8 +269,8 @@ static enum km_flow run_key_step(struct km_call *call, ProtobufCBinaryData curre
     if (!ops->step || !files[KM_KEY_FILE_CURRENT].has_key ||
         !km_master_check_is(current, files[KM_KEY_FILE_CURRENT].check))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the cluster's key is not in this server's master_key; see `keymoot "
-                          "master-key status`");
+                          "the cluster's key is not in this server's master_key" KM_REMEDY
+                          "see `keymoot master-key status`");
 
     if (ops->step(step, data, ret ? &result : NULL, &error) != KM_OK)
         return km_call_error(call, CKR_ACTION_PROHIBITED, &error);
@@ -307,7 +307,8 @@ static enum km_flow generate_key(struct km_call *call, Kml__MasterKeyState state
         if (offer->public_key.len != KM_ENVELOPE_KEY_LEN ||
             !km_bytes_equal(offer->check, state.check))
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                              "a server is not ready for a new key; repeat `rotate --generate`");
+                              "a server is not ready for a new key" KM_REMEDY
+                              "repeat `rotate --generate`");
         memcpy(public_keys[i], offer->public_key.data, KM_ENVELOPE_KEY_LEN);
     }
 
@@ -342,9 +343,10 @@ static enum km_flow prepare_key(struct km_call *call, const Kml__MasterKeyState 
 
     /* A server that was removed since may have that key. */
     if (is_written)
-        return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the key in next_master_key is left from an unfinished `rotate "
-                          "--generate`; repeat that, or put your own key into that file");
+        return km_call_rv(
+            call, CKR_ACTION_PROHIBITED,
+            "the key in next_master_key is left from an unfinished `rotate --generate`" KM_REMEDY
+            "repeat that, or put your own key into that file");
     return report_key(call, check, km_bytes(NULL, 0));
 }
 
@@ -375,12 +377,12 @@ static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state,
         return refuse_missing_key(call);
     case KM_ERR_EXISTS:
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "this server's current key is in next_master_key; save the old key for "
-                          "earlier backups, then install the current one as master_key, and the "
-                          "new key as next_master_key");
+                          "this server's current key is in next_master_key" KM_REMEDY
+                          "save the old key for earlier backups, then install the current one as "
+                          "master_key, and the new key as next_master_key");
     case KM_ERR_TOO_LARGE:
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "too many old master keys; run `keymoot master-key retire`");
+                          "too many old master keys" KM_REMEDY "run `keymoot master-key retire`");
     case KM_ERR_DENIED:
         return km_call_busy(call, "the master key changed during the request");
     default:
@@ -410,7 +412,7 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
                          step == KMW__MASTER_KEY_CHANGE__STEP__SWITCH;
     if (!names_new_key && !km_bytes_equal(state->check, check))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the master key has changed; repeat the command");
+                          "the master key has changed" KM_REMEDY "repeat the command");
 
     if (step == KMW__MASTER_KEY_CHANGE__STEP__OFFER)
         return offer_public_key(call, check);
@@ -426,9 +428,9 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
     }
 
     if (km_master_key_find_old(state, check))
-        return km_call_rv(
-            call, CKR_ACTION_PROHIBITED,
-            "this key was the master key before; make a new one with `keymoot pki master-key`");
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "this key was the master key before" KM_REMEDY
+                          "make a new one with `keymoot pki master-key`");
     if (step == KMW__MASTER_KEY_CHANGE__STEP__PREPARE)
         return prepare_key(call, state, check);
     return switch_key(call, state, check);

@@ -61,14 +61,14 @@ static enum km_flow member_result(struct km_call *call, enum km_err err, const c
                               "no member has this id");
     case KM_ERR_TIMEOUT:
         return km_call_rv(call, CKR_DEVICE_ERROR,
-                          "the membership change did not finish in time; check `keymoot cluster "
-                          "status` and try again");
+                          "the membership change did not finish in time" KM_REMEDY
+                          "check `keymoot cluster status` and try again");
     case KM_ERR_BUSY:
         return km_call_rv(call, CKR_DEVICE_ERROR,
-                          "another membership change is in progress; try again later");
+                          "another membership change is in progress" KM_REMEDY "try again later");
     case KM_ERR_DENIED:
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "the server is the only voter; promote another one first");
+                          "the server is the only voter" KM_REMEDY "promote another one first");
     default:
         return km_call_err(call, err, what);
     }
@@ -81,10 +81,11 @@ static enum km_flow await_quorum(struct km_call *call, uint64_t id, bool will_vo
     if (km_replica_await_quorum(call->service->replica, id, will_vote, step_ms(call)) == KM_OK)
         return KM_FLOW_CONTINUE;
 
-    return km_call_rv(call, rv,
-                      "the cluster could lose its quorum, because a server that would vote does "
-                      "not answer; first start or remove the servers that `keymoot cluster status` "
-                      "shows as down");
+    return km_call_rv(
+        call, rv,
+        "the cluster could lose its quorum, because a server that would vote does not "
+        "answer" KM_REMEDY
+        "first start or remove the servers that `keymoot cluster status` shows as down");
 }
 
 static bool copy_text(char *to, size_t size, const char *from)
@@ -211,8 +212,9 @@ static void describe_server(struct km_subject *subject, const Kmw__Server *serve
 
     /* Otherwise the holder of the CA's key could connect in the new server's place. */
     if (server->first_key.len != KM_TLS_KEY_LEN) {
-        subject->refusal = "a new server needs approval, which must cover its key; name its "
-                           "certificate with --certificate";
+        subject->refusal =
+            "a new server needs approval, which must cover its key" KM_REMEDY "name its "
+            "certificate with --certificate";
         return;
     }
 
@@ -330,9 +332,10 @@ static enum km_flow verify_notice(struct km_call *call)
 
     KM_STEP(km_call_load_tls(call, &tls));
     if (km_revocation_verify(tls, call->in->cluster_remove->notice) != KM_OK)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "the removal notice is not signed by an operator of this cluster; "
-                          "repeat `keymoot cluster remove`");
+        return km_call_rv(
+            call, CKR_ARGUMENTS_BAD,
+            "the removal notice is not signed by an operator of this cluster" KM_REMEDY
+            "repeat `keymoot cluster remove`");
     return KM_FLOW_CONTINUE;
 }
 
@@ -614,8 +617,9 @@ static enum km_flow claim(struct km_call *call, struct join *join)
 
     if (!km_bytes_equal(join->record->invitation->used_by, km_bytes(hash, sizeof(hash))))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the invitation has been used; if not by you, its user has the master "
-                          "key: remove that server and rotate the master key");
+                          "the invitation has been used" KM_REMEDY
+                          "if not by you, its user has the master key: remove that server and "
+                          "rotate the master key");
 
     return KM_FLOW_CONTINUE;
 }

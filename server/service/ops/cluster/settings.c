@@ -98,7 +98,7 @@ static bool has_voter_in(const struct km_member *members, size_t n, const char *
 static enum km_flow check_leader_zone(struct km_call *call, const struct km_member *members,
                                       size_t n, const char *zone)
 {
-    char zones[KM_ERROR_REASON_MAX] = "";
+    char zones[KM_ERROR_CAUSE_MAX] = "";
     size_t len = 0;
 
     if (has_voter_in(members, n, zone))
@@ -110,7 +110,8 @@ static enum km_flow check_leader_zone(struct km_call *call, const struct km_memb
                                     members[i].zone);
 
     return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                      "no voter is in zone '%s'; the zones with voters are %s", zone, zones);
+                      "no voter is in zone '%s'" KM_REMEDY "the zones with voters are %s", zone,
+                      zones);
 }
 
 /* Refuses an election timeout with which no leader would last long enough to commit a change. */
@@ -124,7 +125,7 @@ static enum km_flow check_election_timeout(struct km_call *call, const struct km
             election_ms < KM_ELECTION_ROUND_TRIPS_MIN * round_trip_ms)
             return km_call_rv(call, CKR_ARGUMENTS_BAD,
                               "the round trip to server %s takes %u ms, too long for this election "
-                              "timeout; use five times the round trip",
+                              "timeout" KM_REMEDY "use five times the round trip",
                               members[i].name, round_trip_ms);
     }
 

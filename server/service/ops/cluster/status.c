@@ -144,7 +144,7 @@ static Kmw__AuditStatus *audit_status_of(struct km_call *call)
     out->warnings = warnings;
     out->n_warnings = status->n_warnings;
     for (size_t i = 0; i < status->n_warnings; i++)
-        warnings[i] = status->warnings[i].reason;
+        warnings[i] = km_error_flatten(&status->warnings[i]);
     return out;
 }
 
@@ -227,9 +227,9 @@ static enum km_flow execute_status(struct km_call *call)
     out.is_hsm_for_master_key = service->conf.is_hsm_for_master_key;
     out.audit = audit_status_of(call);
     if (!km_service_is_healthy(service, problem))
-        out.problem = problem->reason;
+        out.problem = km_error_flatten(problem);
     if (status.has_lease && km_master_keys_is_only_in_memory(service->master_keys, key_problem))
-        out.master_key_warning = key_problem->reason;
+        out.master_key_warning = km_error_flatten(key_problem);
 
     struct km_key_file key_files[KM_KEY_FILES];
     km_master_keys_files(service->master_keys, key_files);
@@ -284,10 +284,11 @@ static bool put_own_state(struct km_call *call, Kmw__ServerListReply *out)
     out->certificate_end_s = (uint64_t)km_service_certificate(call->service).end_s;
     out->is_serving = km_service_is_healthy(call->service, problem);
     if (call->identity->role == KM_ROLE_SERVER) {
-        out->problem = problem->reason;
+        out->problem = km_error_flatten(problem);
         out->hsm = km_hsm_report(call);
     } else if (km_store_review_stage(call->service->store) != KM_REVIEW_NONE) {
-        out->problem = (char *)KM_REVIEW_PENDING;
+        km_error_set(problem, KM_REVIEW_PENDING);
+        out->problem = km_error_flatten(problem);
     }
 
     return true;

@@ -89,8 +89,8 @@ static enum km_flow select_approvals(struct km_call *call, uint64_t id, struct s
         return km_call_no_memory(call);
     if (id != ALL && ret->n == 0)
         return km_call_refuse(call, KM_FAILURE(NOT_FOUND), CKR_ARGUMENTS_BAD,
-                              "there is no such approval for this identity; see `keymoot approval "
-                              "list`");
+                              "there is no such approval for this identity" KM_REMEDY
+                              "see `keymoot approval list`");
 
     return KM_FLOW_CONTINUE;
 }
@@ -249,8 +249,9 @@ static enum km_flow check_voter(struct km_call *call, const Kml__Approval *appro
 
     if (rejects && !is_requester(call, approval) &&
         strcmp(approval->suspender, call->identity->who) == 0) {
-        refusal.reason = "the officer who suspended an identity cannot reject its resumption; ask "
-                         "another approver";
+        refusal.reason =
+            "the officer who suspended an identity cannot reject its resumption" KM_REMEDY
+            "ask another approver";
         return km_call_deny(call, &refusal);
     }
 
@@ -258,11 +259,12 @@ static enum km_flow check_voter(struct km_call *call, const Kml__Approval *appro
         return KM_FLOW_CONTINUE;
 
     if (km_policy_pinned_key(call->policy, call->identity->who) && !km_caller_is_approver(call))
-        refusal.reason = "this certificate's key is not the one that the policy pins for this "
-                         "approver; compare it with `keymoot pki show`";
+        refusal.reason =
+            "this certificate's key is not the one that the policy pins for this approver" KM_REMEDY
+            "compare it with `keymoot pki show`";
     else
-        refusal.reason = "this identity is not an approver of this change; `keymoot approval "
-                         "show` lists those who are";
+        refusal.reason = "this identity is not an approver of this change" KM_REMEDY
+                         "`keymoot approval show` lists those who are";
     return km_call_deny(call, &refusal);
 }
 

@@ -182,13 +182,13 @@ static enum km_flow execute_renew(struct km_call *call)
     /* Otherwise a certificate of the offline CA could outlive the end that the CA gave it. */
     if (days == 0)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "only enrolled certificates are renewed by the cluster; use `keymoot pki "
-                          "renew`, or ask an officer for an invitation");
+                          "only enrolled certificates are renewed by the cluster" KM_REMEDY
+                          "use `keymoot pki renew`, or ask an officer for an invitation");
 
     KM_STEP(issue(call, call->identity, call->in->identity_renew->public_key, days, &issued));
     if (memcmp(issued->identity.tls_key, call->identity->tls_key, KM_TLS_KEY_LEN) != 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "a renewal keeps the key; a new key needs a new invitation");
+                          "a renewal keeps the key" KM_REMEDY "a new key needs a new invitation");
 
     /* The client may fail to save the certificate, so only its first use records its expiry. */
     audit_certificate(call, issued);
@@ -274,8 +274,8 @@ static enum km_flow parse_exchange(struct km_call *call)
         km_store_feature_level(call->service->store) < LARGE_JWT_LEVEL)
         err =
             km_fail(&error, KM_ERR_DENIED,
-                    "the JWT of '%s' has more than %d bytes, which needs feature level %d; ask an "
-                    "operator to run `keymoot cluster upgrade`",
+                    "the JWT of '%s' has more than %d bytes, which needs feature level %d" KM_REMEDY
+                    "ask an operator to run `keymoot cluster upgrade`",
                     workload.origin.description, SMALL_JWT_MAX, LARGE_JWT_LEVEL);
     if (!err)
         return assume_identity(call, &workload);
@@ -308,8 +308,8 @@ static enum km_flow check_names_in(struct km_call *call, const Kml__Policy *form
     static const struct km_decision denial = {
         .rv = CKR_FUNCTION_REJECTED,
         .rule = "revoked",
-        .reason = "this JWT was revoked under a former name of its workload or issuer; try a new "
-                  "JWT in a minute"};
+        .reason = "this JWT was revoked under a former name of its workload or issuer" KM_REMEDY
+                  "try a new JWT in a minute"};
     ProtobufCBinaryData jwt = call->in->identity_exchange->jwt;
     const struct km_workload_rule *rule = NULL;
     struct km_policy *policy = NULL;

@@ -43,7 +43,8 @@ static enum km_flow parse_revoke(struct km_call *call)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "an identity has the form ROLE/NAME");
     if (target.role == KM_ROLE_SERVER)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "a server is revoked by removing it; see `keymoot cluster remove`");
+                          "a server is revoked by removing it" KM_REMEDY
+                          "see `keymoot cluster remove`");
     if (in->key.len != 0 && in->key.len != KM_TLS_KEY_LEN)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a key's fingerprint has 32 bytes");
     if (strlen(in->reason) > KM_REVOCATION_REASON_MAX || !km_is_printable(in->reason))
@@ -57,7 +58,7 @@ static enum km_flow parse_revoke(struct km_call *call)
                           "only a whole identity can be suspended or resumed");
     if (in->kind == SUSPEND && strcmp(in->who, call->identity->who) == 0)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "this would suspend your own identity; ask another officer");
+                          "this would suspend your own identity" KM_REMEDY "ask another officer");
 
     call->parsed.operation = operations[in->kind][target.role == KM_ROLE_OFFICER];
 
@@ -117,9 +118,10 @@ static enum km_flow check_lockout(struct km_call *call, Kml__IdentityRevoke *bod
     if (call->in->identity_revoke->kind != REVOKE)
         return KM_FLOW_CONTINUE;
     if (covers(call->in->identity_revoke, call->identity->who, call->identity->tls_key))
-        return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "this would revoke your own certificate; use another officer's, or get a "
-                          "new one and revoke only the old key (--fingerprint)");
+        return km_call_rv(
+            call, CKR_ACTION_PROHIBITED,
+            "this would revoke your own certificate" KM_REMEDY
+            "use another officer's, or get a new one and revoke only the old key (--fingerprint)");
 
     if (call->parsed.operation != KM_OPERATION_OFFICER_REVOKE ||
         call->in->identity_revoke->allows_lockout || !km_call_is_changeable(call, call->policy))
@@ -130,11 +132,11 @@ static enum km_flow check_lockout(struct km_call *call, Kml__IdentityRevoke *bod
 
     remaining->call = call;
     if (!km_policy_is_changeable(call->policy, now_ms, is_revoked_afterwards, remaining))
-        return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "too few officers would remain to change the policy; first apply one "
-                          "that allows another officer to or pins another approver, or add "
-                          "--allow-lockout, after which only `keymoot recover --reset-policy` can "
-                          "change it");
+        return km_call_rv(
+            call, CKR_ACTION_PROHIBITED,
+            "too few officers would remain to change the policy" KM_REMEDY
+            "first apply one that allows another officer to or pins another approver, or add "
+            "--allow-lockout, after which only `keymoot recover --reset-policy` can change it");
 
     body->needed = remaining->pointers;
     body->n_needed = remaining->n;
@@ -218,17 +220,18 @@ static enum km_flow check_revoke(struct km_call *call)
         return km_caller_deny_suspended(call);
     if (in->kind == RESUME && is_wholly_revoked(call->prepared.extra))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "this identity is revoked; `keymoot identity list` shows why");
+                          "this identity is revoked" KM_REMEDY "`keymoot identity list` shows why");
     if (in->kind == RESUME || is_review(call))
         return KM_FLOW_CONTINUE;
 
     /* A typing error must not look like success. Other names may have an unseen certificate. */
     if ((in->kind == JWTS || km_is_issuer(in->who)) &&
         !km_policy_has_workloads(call->policy, in->who))
-        return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "this name is not in the policy's `issuers`, so nothing was changed; "
-                          "check its spelling with `keymoot policy show`, or for a removed entry "
-                          "revoke the JWTs of its issuer");
+        return km_call_rv(
+            call, CKR_ARGUMENTS_BAD,
+            "this name is not in the policy's `issuers`, so nothing was changed" KM_REMEDY
+            "check its spelling with `keymoot policy show`, or for a removed entry revoke the JWTs "
+            "of its issuer");
 
     return KM_FLOW_CONTINUE;
 }
@@ -256,9 +259,10 @@ static void exclude_target(struct km_subject *subject)
 
         if (km_approval_rule_matches(rule, &call->access.queries[0]) &&
             km_quorum_voters(call, rule, approval) < km_quorum_need(call, rule, approval))
-            subject->refusal = "too few other approvers remain to revoke this officer; first apply "
-                               "a policy that pins another, or if that gets too few votes, use "
-                               "`keymoot recover --reset-policy`";
+            subject->refusal =
+                "too few other approvers remain to revoke this officer" KM_REMEDY "first apply "
+                "a policy that pins another, or if that gets too few votes, use "
+                "`keymoot recover --reset-policy`";
     }
 }
 

@@ -36,10 +36,12 @@ static enum km_flow parse_admit(struct km_call *call)
                           "a KMIP client's token and namespace have " KM_NAME_SYNTAX);
     if (in->not_after_s <= km_call_time_ms(call) / 1000 || in->not_after_s > INT64_MAX / 1000)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "the certificate has expired; get another from `keymoot kmip issue`");
+                          "the certificate has expired" KM_REMEDY
+                          "get another from `keymoot kmip issue`");
     if (in->not_before_s > km_call_time_ms(call) / 1000)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "the certificate is not valid yet; check the clock of the CA's machine");
+                          "the certificate is not valid yet" KM_REMEDY
+                          "check the clock of the CA's machine");
 
     call->prepared.extra = client;
     km_call_audit_text(call, "target", client->who);

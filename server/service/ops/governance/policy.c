@@ -83,13 +83,14 @@ static enum km_flow execute_get(struct km_call *call)
 
     if (in->is_report_only && !report_only)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "no policy is in report-only mode; see `keymoot policy apply --help`");
+                          "no policy is in report-only mode" KM_REMEDY
+                          "see `keymoot policy apply --help`");
     if (in->is_report_only)
         out.text = report_only->text;
     if (out.text.len == 0)
         return km_call_refuse(call, KM_FAILURE(NOT_FOUND), CKR_ARGUMENTS_BAD,
-                              "the cluster has no such version of the policy; see `keymoot policy "
-                              "history`");
+                              "the cluster has no such version of the policy" KM_REMEDY
+                              "see `keymoot policy history`");
 
     /* The command that applied this policy may have been interrupted. */
     KM_STEP(km_change_await_revocations(call));
@@ -154,11 +155,10 @@ static enum km_err check_caller(const struct km_call *call, const struct km_poli
         find_missing_action(call, call->policy, later_ms) == KM_ACTION_NONE)
         missing = find_missing_action(call, policy, later_ms);
     if (missing != KM_ACTION_NONE)
-        return km_fail(
-            error, KM_ERR_CONF,
-            "it would lock out %s, which needs \"%s\" from this address without an end date; let "
-            "another officer remove your access",
-            call->identity->who, km_action_name(missing));
+        return km_fail(error, KM_ERR_CONF,
+                       "it would lock out %s, which needs \"%s\" from this address without an end "
+                       "date" KM_REMEDY "let another officer remove your access",
+                       call->identity->who, km_action_name(missing));
 
     return KM_OK;
 }
@@ -175,11 +175,10 @@ static enum km_err check_pinned_key(const struct km_call *call, const struct km_
         (in_force && memcmp(pinned, in_force, KM_TLS_KEY_LEN) == 0))
         return KM_OK;
 
-    return km_fail(
-        error, KM_ERR_CONF,
-        "approvers pins another key for %s than the one that sent it; copy the line from "
-        "`keymoot pki show`, or apply it with the new key",
-        call->identity->who);
+    return km_fail(error, KM_ERR_CONF,
+                   "approvers pins another key for %s than the one that sent it" KM_REMEDY
+                   "copy the line from `keymoot pki show`, or apply it with the new key",
+                   call->identity->who);
 }
 
 static enum km_err check_document(const struct km_call *call, const struct km_policy *policy,
@@ -195,10 +194,9 @@ static enum km_err check_document(const struct km_call *call, const struct km_po
     KM_TRY(km_policy_check(policy, km_call_time_ms(call), error));
 
     if (!km_call_is_changeable(call, policy))
-        return km_fail(
-            error, KM_ERR_CONF,
-            "only revoked officers could change it again; compare its rules and approvers "
-            "with `keymoot identity list`");
+        return km_fail(error, KM_ERR_CONF,
+                       "only revoked officers could change it again" KM_REMEDY
+                       "compare its rules and approvers with `keymoot identity list`");
     KM_TRY(check_pinned_key(call, policy, error));
     KM_TRY(km_call_check_spelling(call, policy, call->policy, error));
 
@@ -210,7 +208,7 @@ static enum km_flow check_apply(struct km_call *call)
 {
     const Kmw__PolicyApply *in = call->in->policy_apply;
     struct km_policy *policy = NULL;
-    struct km_error error = {.reason = "out of memory"};
+    struct km_error error = {.cause = "out of memory"};
 
     if (in->is_report_only && in->text.len == 0)
         return KM_FLOW_CONTINUE;
@@ -221,7 +219,7 @@ static enum km_flow check_apply(struct km_call *call)
     km_policy_free(policy);
 
     if (err) {
-        km_error_set(&error, "policy not applied: %s", error.reason);
+        km_error_amend(&error, "policy not applied: %s", error.cause);
         return km_call_error(call, CKR_ARGUMENTS_BAD, &error);
     }
     return KM_FLOW_CONTINUE;
@@ -267,7 +265,8 @@ static enum km_flow execute_apply(struct km_call *call)
     /* The request was authorized by this version, so it must not replace a later one. */
     if (in->expect_version > call->policies->version)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "the version to be replaced is not in force; repeat the command");
+                          "the version to be replaced is not in force" KM_REMEDY
+                          "repeat the command");
 
     policy.text = in->text;
     policy.author = (char *)call->identity->who;

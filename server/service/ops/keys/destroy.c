@@ -157,11 +157,11 @@ static enum km_flow check_single_version(struct km_call *call, const Kml__Series
     if (is_handle)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "applications use all versions of a transparent key through version 1, "
-                          "so it is destroyed only with the whole key; an officer can disable it "
-                          "with `keymoot key revoke --version 1`");
-    return km_call_rv(
-        call, CKR_ACTION_PROHIBITED,
-        "this is the current version; rotate the key first, or destroy the whole key");
+                          "so it is destroyed only with the whole key" KM_REMEDY
+                          "an officer can disable it with `keymoot key revoke --version 1`");
+    return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                      "this is the current version" KM_REMEDY
+                      "rotate the key first, or destroy the whole key");
 }
 
 /* The versions of a transparent key are useless without its handle and its current version. */
@@ -170,8 +170,8 @@ static enum km_flow check_single_cancellation(struct km_call *call, const Kml__S
     if (series->mode == KML__SERIES__MODE__TRANSPARENT &&
         destruction_of(call, series->id.data).erase_ms != 0)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the whole key is scheduled for destruction; cancel that without naming "
-                          "a version");
+                          "the whole key is scheduled for destruction" KM_REMEDY
+                          "cancel that without naming a version");
 
     return KM_FLOW_CONTINUE;
 }

@@ -182,7 +182,7 @@ static enum km_flow execute_show(struct km_call *call)
     out->next_rotation_ms = out->key->next_rotation_ms;
     if (out->next_rotation_ms != 0 || km_metadata_find(metadata, CKA_KEYMOOT_KMIP))
         KM_STEP(km_explain_rotation(call, key->stored, problem));
-    out->rotation_problem = problem->reason;
+    out->rotation_problem = km_error_flatten(problem);
 
     const char *harm = NULL;
 

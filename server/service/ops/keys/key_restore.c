@@ -62,8 +62,8 @@ static enum km_flow refuse(struct km_call *call, const struct item *item, const 
     char name[KM_SUBJECT_NAME_SIZE];
 
     km_error_set_constant(&call->error, constant);
-    km_error_set(&call->error, "%s %s", km_subject_object_alias(item->metadata, name),
-                 call->error.reason);
+    km_error_amend(&call->error, "%s %s", km_subject_object_alias(item->metadata, name),
+                   call->error.cause);
     return km_call_error(call, CKR_ACTION_PROHIBITED, &call->error);
 }
 
@@ -106,7 +106,8 @@ static enum km_flow check_age(struct km_call *call, const struct item *item, uin
                            : item->metadata->created_ms < keys->old_keys[i]->replaced_ms;
 
     if (!is_covered)
-        return refuse(call, item, "is newer than the backup's master key; use a newer backup");
+        return refuse(call, item,
+                      "is newer than the backup's master key" KM_REMEDY "use a newer backup");
     return KM_FLOW_CONTINUE;
 }
 
@@ -128,8 +129,8 @@ static enum km_flow check_tag(struct km_call *call, const struct item *item)
 
     return km_call_rv(call, CKR_ARGUMENTS_BAD,
                       "the backup is from another cluster or was altered, or its master key or the "
-                      "one given with --reseal is retired or wrong; --reseal takes the file that "
-                      "master_key names in server.conf");
+                      "one given with --reseal is retired or wrong" KM_REMEDY
+                      "--reseal takes the file that master_key names in server.conf");
 }
 
 static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, struct item *ret)
@@ -146,12 +147,13 @@ static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, str
         km_message_check(&kml__backup_description__descriptor, source->description.data,
                          source->description.len, NULL) == KM_ERR_UNSUPPORTED)
         return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED,
-                          "a newer release described an object of the backup; upgrade the servers");
+                          "a newer release described an object of the backup" KM_REMEDY
+                          "upgrade the servers");
     if (!description || !source->record || !description->place ||
         description->place->series.len != KM_ID_LEN ||
         !km_metadata_is_well_formed(source->record->metadata, false /* is_session */))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "an object of the backup was altered; use another backup");
+                          "an object of the backup was altered" KM_REMEDY "use another backup");
 
     ret->source = source;
     ret->description = description;
@@ -166,7 +168,8 @@ static enum km_flow take_from_trash(struct km_call *call, ProtobufCBinaryData id
     if (id.len != KM_ID_LEN || !km_store_trashed(call->service->store, id.data, &trashed)) {
         KM_STEP(km_change_replay(call)); /* an earlier attempt may have been applied just now */
         return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID,
-                          "the object was erased or is back already; see `keymoot key list`");
+                          "the object was erased or is back already" KM_REMEDY
+                          "see `keymoot key list`");
     }
 
     const Kml__Object record = km_object_record(trashed.object);
@@ -257,7 +260,7 @@ static enum km_flow choose_label(struct km_call *call, struct item *item)
 
         item->has_relatives = true;
         if (wanted.len > 0 && !(label && km_bytes_equal(*label, wanted)))
-            return refuse(call, item, "joins a key that exists; leave out --new-label");
+            return refuse(call, item, "joins a key that exists" KM_REMEDY "leave out --new-label");
         return label ? set_label(call, item, *label) : KM_FLOW_CONTINUE;
     }
 
@@ -265,24 +268,26 @@ static enum km_flow choose_label(struct km_call *call, struct item *item)
     if (wanted.len == 0 || is_issuer(item))
         return KM_FLOW_CONTINUE;
     if (km_metadata_is_named_secret(item->metadata))
-        return refuse(call, item, "keeps its name; leave out --new-label");
+        return refuse(call, item, "keeps its name" KM_REMEDY "leave out --new-label");
 
     const struct km_key_class *class =
         km_policy_classify(call->policy, call->resolved.token.label, wanted.data, wanted.len);
     if (class && class != km_call_class_of(call, item->metadata))
         return refuse(call, item,
-                      "cannot have a label of another class; choose another --new-label");
+                      "cannot have a label of another class" KM_REMEDY
+                      "choose another --new-label");
 
     /* An officer may take a key from a backup out of its namespace, but undoing must not. */
     if (is_from_trash(call) && item->metadata->namespace_tag != 0 &&
         !memchr(wanted.data, '/', wanted.len))
         return refuse(call, item,
-                      "belongs to a KMIP client, which would not find it; give --new-label as "
-                      "NAMESPACE/NAME");
+                      "belongs to a KMIP client, which would not find it" KM_REMEDY
+                      "give --new-label as NAMESPACE/NAME");
 
     KM_STEP(set_label(call, item, wanted));
     if (km_draft_leaves_namespace(item->metadata))
-        return refuse(call, item, "cannot move to another namespace; choose another --new-label");
+        return refuse(call, item,
+                      "cannot move to another namespace" KM_REMEDY "choose another --new-label");
     return KM_FLOW_CONTINUE;
 }
 
@@ -588,21 +593,22 @@ static enum km_flow make_record(struct km_call *call, struct item *item)
     if (!is_from_trash(call) && (km_hsm_is_native(&old) || km_hsm_is_adopted(&old)))
         return refuse(
             call, item,
-            "is a native or adopted HSM key, which no backup holds; if it was adopted, or "
-            "lost in a restore of the cluster, use `keymoot hsm adopt`");
+            "is a native or adopted HSM key, which no backup holds" KM_REMEDY
+            "if it was adopted, or lost in a restore of the cluster, use `keymoot hsm adopt`");
     if (km_hsm_is_adopted(&old) && is_adopted_again(call, item))
-        return refuse(call, item, "has been adopted again; see `keymoot key list`");
+        return refuse(call, item, "has been adopted again" KM_REMEDY "see `keymoot key list`");
     if (!km_store_has_keyset_of(call->service->store, &old.seal))
-        return refuse(call, item, "needs an HSM key set that is retired; use a newer backup");
+        return refuse(call, item,
+                      "needs an HSM key set that is retired" KM_REMEDY "use a newer backup");
 
     enum km_backend_result result =
         km_backend_reseal(backend, &old, item->metadata, record, &error);
     if (result == KM_BE_BAD_RECORD && km_seal_is_hsm(&old.seal))
-        return refuse(call, item, "is damaged; use another backup");
+        return refuse(call, item, "is damaged" KM_REMEDY "use another backup");
     if (result == KM_BE_BAD_RECORD)
         return refuse(call, item,
-                      "needs a master key that is retired; use a newer backup, or give the current "
-                      "master key's file with --reseal");
+                      "needs a master key that is retired" KM_REMEDY
+                      "use a newer backup, or give the current master key's file with --reseal");
     KM_STEP(km_call_backend(call, result, &error));
 
     bool is_owned = km_call_own(call, record->metadata.data, record->metadata.len);
@@ -664,12 +670,12 @@ static enum km_flow build_command(struct km_call *call)
 
         if (!item->has_relatives && is_taken(call, item, CKA_LABEL))
             return refuse(call, item,
-                          "would make the label of an object in the token ambiguous; restore it "
-                          "alone, with --new-label");
+                          "would make the label of an object in the token ambiguous" KM_REMEDY
+                          "restore it alone, with --new-label");
         if (is_taken(call, item, CKA_ID))
             return refuse(call, item,
-                          "would make the CKA_ID of an object in the token ambiguous; restore it "
-                          "alone, with --new-label, which may be the label that it has");
+                          "would make the CKA_ID of an object in the token ambiguous" KM_REMEDY
+                          "restore it alone, with --new-label, which may be the label that it has");
 
         KM_STEP(make_record(call, item));
         records[body->n_objects++] = &item->record;

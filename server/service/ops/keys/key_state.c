@@ -42,8 +42,8 @@ static enum km_flow prepare_versions(struct km_call *call)
         if (wanted.may_process && wanted.state > SUSPENDED && now.state == SUSPENDED &&
             !now.may_process)
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                              "a suspended version may not process data now; leave out --process, "
-                              "or first repeat the suspension with --process");
+                              "a suspended version may not process data now" KM_REMEDY
+                              "leave out --process, or first repeat the suspension with --process");
     }
 
     /* As for a single key, adding may_process to the present state is a resumption. */
@@ -254,8 +254,8 @@ static enum km_flow check_state(struct km_call *call)
     if (call->parsed.operation != KM_OPERATION_KEY_RESUME && wanted.may_process &&
         !keeps_processing(call))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the key may not process data now; leave out --process, or first repeat "
-                          "its current state with --process");
+                          "the key may not process data now" KM_REMEDY
+                          "leave out --process, or first repeat its current state with --process");
     return KM_FLOW_CONTINUE;
 }
 
@@ -275,19 +275,19 @@ static enum km_flow execute_state(struct km_call *call)
 
         if (key->stored && (km_call_restrictions(call, &key->policy_object) & KM_REVOKED_BY_CLIENT))
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                              "a KMIP client has revoked the key, which is permanent; have the "
-                              "client create a new key");
+                              "a KMIP client has revoked the key, which is permanent" KM_REMEDY
+                              "have the client create a new key");
         if (key->stored && key->stored->class == CKO_SECRET_KEY &&
             key->policy_object.erase_ms == 0 &&
             km_listed_state(key->policy_object.restrictions) >
                 (Kmw__KeyState)key->policy_object.stored_status.state)
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                              "the key has the state of another key with the same value; see "
-                              "`keymoot key list`, and resume that key");
+                              "the key has the state of another key with the same value" KM_REMEDY
+                              "see `keymoot key list`, and resume that key");
         if (is_wholly_revoked(call, status.state))
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                              "all versions of the key are revoked, which is permanent; rotate it, "
-                              "or create a new key");
+                              "all versions of the key are revoked, which is permanent" KM_REMEDY
+                              "rotate it, or create a new key");
 
         KM_STEP(km_change_await_revocations(call)); /* an earlier one may have been interrupted */
         return km_state_reply(call, NULL);

@@ -146,13 +146,15 @@ enum km_flow km_state_select_versions(struct km_call *call)
         version = number > 0 ? km_series_version(series, number) : km_series_last(series);
     if (!version || version->n_ids == 0)
         return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID,
-                          "the key has no such version; see `keymoot key show`, or name a "
-                          "destroyed version with the --fingerprint from the audit log");
+                          "the key has no such version" KM_REMEDY
+                          "see `keymoot key show`, or name a destroyed version with the "
+                          "--fingerprint from the audit log");
 
     for (size_t i = 0; i < call->parsed.n_listed; i++)
         if (!belongs_to(&call->resolved.listed[i], series))
             return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                              "the request names several keys; send one request for each");
+                              "the request names several keys" KM_REMEDY
+                              "send one request for each");
 
     if (number == 0) {
         km_call_audit_number(call, "versions", km_series_count(series));

@@ -54,7 +54,7 @@ static bool is_current(const struct km_resolved_object *key)
 
 static bool is_refused(const struct plan *plan)
 {
-    return plan->refusal.reason[0] != '\0';
+    return plan->refusal.cause[0] != '\0';
 }
 
 /* The first step of each `prepare` function. */
@@ -175,7 +175,7 @@ static enum km_flow find_compromised(struct km_call *call, struct plan *plan, ui
         km_resolve_version(call, series_of(&plan->rotation.current).data, number, &plan->revoked));
     if (!plan->revoked.stored)
         return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
-                          "the key has no such version; see `keymoot key show`");
+                          "the key has no such version" KM_REMEDY "see `keymoot key show`");
 
     uint32_t usages = km_lineage_usages(plan->revoked.policy_object.metadata);
 
@@ -269,11 +269,13 @@ static void check_state(const struct km_call *call, struct plan *plan)
     const struct km_policy_object *current = &plan->rotation.current.policy_object;
 
     if (is_suspended(current) && !revokes_current(plan))
-        km_error_set(&plan->refusal, "the key is suspended; an officer can resume it, or replace "
-                                     "it with `keymoot key rotate --compromised`");
+        km_error_set(
+            &plan->refusal,
+            "the key is suspended" KM_REMEDY
+            "an officer can resume it, or replace it with `keymoot key rotate --compromised`");
     else if (current->restrictions != 0 && !km_call_is_officer(call))
-        km_error_set(&plan->refusal,
-                     "the key's current version is revoked; only an officer can rotate it");
+        km_error_set(&plan->refusal, "the key's current version is revoked" KM_REMEDY
+                                     "only an officer can rotate it");
 }
 
 static enum km_flow prepare_rotate(struct km_call *call)
@@ -307,8 +309,8 @@ static enum km_flow prepare_rotate(struct km_call *call)
 
     if (plan->existing && in->imported)
         km_error_set(&plan->refusal,
-                     "version %u is not current yet; run `keymoot key promote` before you import "
-                     "another",
+                     "version %u is not current yet" KM_REMEDY
+                     "run `keymoot key promote` before you import another",
                      plan->existing->policy_object.version.number);
     if (plan->existing)
         return KM_FLOW_CONTINUE;
@@ -510,14 +512,15 @@ static void check_promotion(const struct km_call *call, const struct km_resolved
 
     if (harm.effect)
         km_error_set(&plan->refusal,
-                     "cannot promote version %u: %s; %s, or if applications select it by CKA_ID "
-                     "or only for TLS, use `keymoot key promote --selected-by-id`",
+                     "cannot promote version %u: %s" KM_REMEDY
+                     "%s, or if applications select it by CKA_ID or only for TLS, use `keymoot key "
+                     "promote --selected-by-id`",
                      version->number, harm.effect, harm.remedy);
     else if (km_promotion_needs_backup(call, current, next))
-        km_error_set(
-            &plan->refusal,
-            "version %u is not backed up, so a restore would lose its data; " KM_BACKUP_REMEDY,
-            version->number);
+        km_error_set(&plan->refusal,
+                     "version %u is not backed up, so a restore would lose its data" KM_REMEDY
+                         KM_BACKUP_REMEDY,
+                     version->number);
 }
 
 /* A version that cannot be used must not replace one that can. The store checks the states again,
@@ -577,7 +580,8 @@ static enum km_flow execute_promote(struct km_call *call)
         return km_call_error(call, CKR_ACTION_PROHIBITED, &plan->refusal);
     if (key->policy_object.version.mode == KML__SERIES__MODE__NONE)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the key has only one version; run `keymoot key rotate` first");
+                          "the key has only one version" KM_REMEDY
+                          "run `keymoot key rotate` first");
 
     body.series = series_of(key);
     body.number = key->policy_object.version.number;
@@ -601,10 +605,11 @@ static void check_client_retirement(const struct km_call *call, struct plan *pla
     const struct km_policy_object *key = &plan->revoked.policy_object;
 
     if (key->restrictions != 0 && key->restrictions != KM_DEACTIVATED_MAY_PROCESS)
-        km_error_set(&plan->refusal, "the version is not active; ask an officer");
+        km_error_set(&plan->refusal, "the version is not active" KM_REMEDY "ask an officer");
     else if (km_store_has_copy(call->service->store, plan->revoked.stored))
-        km_error_set(&plan->refusal, "the token has a copy of the version, which would be retired "
-                                     "too; ask an officer");
+        km_error_set(&plan->refusal,
+                     "the token has a copy of the version, which would be retired too" KM_REMEDY
+                     "ask an officer");
 }
 
 static enum km_flow prepare_retire(struct km_call *call)
@@ -617,11 +622,11 @@ static enum km_flow prepare_retire(struct km_call *call)
     const struct km_policy_object *key = &plan->revoked.policy_object;
 
     if (is_current(&plan->revoked))
-        km_error_set(&plan->refusal, "the current version cannot be retired; rotate the key or "
-                                     "promote another version first");
+        km_error_set(&plan->refusal, "the current version cannot be retired" KM_REMEDY
+                                     "rotate the key or promote another version first");
     else if (is_suspended(key))
         km_error_set(&plan->refusal,
-                     "the version is suspended; an officer must resume or revoke it");
+                     "the version is suspended" KM_REMEDY "an officer must resume or revoke it");
     else if (!km_call_is_officer(call))
         check_client_retirement(call, plan);
 

@@ -67,9 +67,10 @@ static enum km_flow parse_put(struct km_call *call)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "a generated value needs a length from 8 to 1024");
     if (in->generate && km_call_is_officer(call) && is_guessable(in->generate))
-        return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "an officer cannot generate a secret that is short enough to guess; use "
-                          "at least 16 bytes, or 22 alphanumeric characters");
+        return km_call_rv(
+            call, CKR_ACTION_PROHIBITED,
+            "an officer cannot generate a secret that is short enough to guess" KM_REMEDY
+            "use at least 16 bytes, or 22 alphanumeric characters");
     if (in->expect_newest != 0 && !in->has_expectation)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "expect_newest needs has_expectation");
 
@@ -132,7 +133,7 @@ static enum km_flow choose_format(struct km_call *call, struct put *put)
     if (!packed)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the cluster did not generate the newest version, so it cannot rotate "
-                          "the secret; use `keymoot secret put`");
+                          "the secret" KM_REMEDY "use `keymoot secret put`");
 
     put->format = kmw__secret_format__unpack(&call->arena.allocator, packed->len, packed->data);
     return put->format ? KM_FLOW_CONTINUE : km_call_no_memory(call);
@@ -264,7 +265,8 @@ static enum km_flow check_expectation(struct km_call *call, const struct put *pu
 
     if (previous->awaits_backup)
         return km_call_rv(call, CKR_KEYMOOT_VERSION_MISMATCH,
-                          "version %u waits for a backup; " KM_BACKUP_REMEDY, previous->number);
+                          "version %u waits for a backup" KM_REMEDY KM_BACKUP_REMEDY,
+                          previous->number);
     if (newest == 0)
         return km_call_rv(call, CKR_KEYMOOT_VERSION_MISMATCH, "the secret does not exist");
     return km_call_rv(call, CKR_KEYMOOT_VERSION_MISMATCH, "the newest version is %u, not %u",
@@ -517,11 +519,11 @@ static enum km_flow execute_annotate(struct km_call *call)
         return km_call_done(call);
     if (annotate->newest.policy_object.stored_status.state == KML__KEY_STATUS__STATE__SUSPENDED)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the secret is suspended; ask an officer about resuming it");
+                          "the secret is suspended" KM_REMEDY "ask an officer about resuming it");
     if (annotate->old.policy_object.erase_ms != 0)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the secret is scheduled for destruction; `keymoot secret destroy "
-                          "--cancel` restores it");
+                          "the secret is scheduled for destruction" KM_REMEDY
+                          "`keymoot secret destroy --cancel` restores it");
 
     KM_STEP(km_call_encode(call, &call->prepared.drafts[0]->base, &record.metadata));
     if (!annotate->old.stored)

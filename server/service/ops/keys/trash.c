@@ -226,8 +226,8 @@ static enum km_flow check_erase(struct km_call *call)
 
         if (km_class_destruction_wait_ms(call->policy, &call->resolved.token, metadata) > 0) {
             km_error_set(&call->error,
-                         "the class of %s has a waiting period, which nobody can shorten; see "
-                         "`keymoot key list --destroyed` for the time of its erasure",
+                         "the class of %s has a waiting period, which nobody can shorten" KM_REMEDY
+                         "see `keymoot key list --destroyed` for the time of its erasure",
                          km_subject_object_name(metadata, name));
             return km_call_error(call, CKR_ACTION_PROHIBITED, &call->error);
         }

@@ -203,9 +203,9 @@ static enum km_flow check_rewrap(struct km_call *call)
         km_store_is_backed_up(call->service->store, key->stored))
         return KM_FLOW_CONTINUE;
 
-    return km_call_rv(
-        call, CKR_ACTION_PROHIBITED,
-        "the new version is not backed up, so a restore would lose the data; " KM_BACKUP_REMEDY);
+    return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                      "the new version is not backed up, so a restore would lose the data" KM_REMEDY
+                          KM_BACKUP_REMEDY);
 }
 
 static enum km_flow execute_use(struct km_call *call)

@@ -27,7 +27,7 @@ static enum km_flow prepare_encapsulate(struct km_call *call)
                                CKO_SECRET_KEY));
     if (!call->prepared.drafts[0]->is_session)
         return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
-                          "encapsulation makes a session key; copy it to the token");
+                          "encapsulation makes a session key" KM_REMEDY "copy it to the token");
 
     return KM_FLOW_CONTINUE;
 }

@@ -80,7 +80,7 @@ static void reset_failures(struct km_call *call, struct km_pin_failure *attempt)
     if (propose_attempt(call, attempt, true /* is_good */, &result) != KM_FLOW_CONTINUE)
         KM_LOG_LIMITED(KM_LOG_WARN,
                        "login: failed attempts of %s stay counted: %.300s (request %016" PRIx64 ")",
-                       call->identity->uri, call->error.reason, call->in->id);
+                       call->identity->uri, KM_ERROR_TEXT(&call->error), call->in->id);
     call->deadline_ms = deadline_ms;
 }
 
@@ -104,8 +104,8 @@ static enum km_flow refuse_if_locked(struct km_call *call, uint64_t user_type)
         return KM_FLOW_CONTINUE;
 
     return km_call_rv(call, CKR_PIN_LOCKED,
-                      "PIN locked for this identity after too many failed attempts; an officer can "
-                      "run `keymoot token unlock`");
+                      "PIN locked for this identity after too many failed attempts" KM_REMEDY
+                      "an officer can run `keymoot token unlock`");
 }
 
 /* Brings the failure count and call->resolved.token up to date for a comparison. */
@@ -133,9 +133,9 @@ static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, ui
     if (generation > current)
         return km_call_busy(call, "this server does not know the newest PIN yet");
     if (generation != 0 /* any */ && generation != current)
-        return km_call_rv(
-            call, CKR_PIN_EXPIRED,
-            "the PIN was changed after the request was made; the attempt was not counted");
+        return km_call_rv(call, CKR_PIN_EXPIRED,
+                          "the PIN was changed after the request was made" KM_REMEDY
+                          "the attempt was not counted");
 
     return KM_FLOW_CONTINUE;
 }

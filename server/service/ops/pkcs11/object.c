@@ -125,8 +125,9 @@ static enum km_flow draft_renewal(struct km_call *call, Kml__Metadata *draft)
                           "only a certificate can be renewed, by one for the same key");
     if (km_metadata_bool(old, CKA_TRUSTED, false) || !km_metadata_bool(old, CKA_MODIFIABLE, true))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the old certificate is trusted or not modifiable; remove it with a "
-                          "PKCS#11 tool, or leave it behind with `keymoot key csr --new-version`");
+                          "the old certificate is trusted or not modifiable" KM_REMEDY
+                          "remove it with a PKCS#11 tool, or leave it behind with `keymoot key csr "
+                          "--new-version`");
 
     for (size_t i = 0; i < KM_COUNT(kept); i++) {
         const ProtobufCBinaryData *value = km_metadata_value(old, kept[i]);
@@ -227,7 +228,7 @@ static enum km_flow check_version(struct km_call *call, uint64_t expected)
         return km_call_conflict(call, "the object was changed concurrently");
 
     return km_call_rv(call, CKR_KEYMOOT_VERSION_MISMATCH,
-                      "the object has changed since it was read; read it again");
+                      "the object has changed since it was read" KM_REMEDY "read it again");
 }
 
 static const char *revocation_name(const struct km_call *call)
@@ -253,7 +254,7 @@ static enum km_flow check_dates(struct km_call *call)
 
     if (restrictions & KM_REVOKED_BY_CLIENT)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the key is revoked, which is permanent; create a new key");
+                          "the key is revoked, which is permanent" KM_REMEDY "create a new key");
 
     km_call_audit_number(call, "deactivation",
                          km_metadata_ulong(draft, CKA_KEYMOOT_DEACTIVATION, 0));
@@ -465,10 +466,11 @@ static enum km_flow prepare_get(struct km_call *call)
 
     /* This is no denial: clients poll deleted secrets, and that must not raise an alert. */
     if (km_metadata_deleted_ms(object->metadata) != 0)
-        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID,
-                          "version %u is deleted; store a new version, or undelete this one "
-                          "with `keymoot secret history --undelete`",
-                          object->version.number);
+        return km_call_rv(
+            call, CKR_OBJECT_HANDLE_INVALID,
+            "version %u is deleted" KM_REMEDY
+            "store a new version, or undelete this one with `keymoot secret history --undelete`",
+            object->version.number);
 
     if (call->in->object_get->local_use_mechanism != 0)
         return prepare_local_use(call);

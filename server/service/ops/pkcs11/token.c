@@ -268,7 +268,7 @@ static enum km_flow check_spelling(struct km_call *call)
 
     km_error_set(&error,
                  "the label \"%s\" nearly matches \"%s\" in line %u of the policy, which would not "
-                 "apply to it; use that spelling, or a label that differs more",
+                 "apply to it" KM_REMEDY "use that spelling, or a label that differs more",
                  match.label, match.pattern, match.position.line);
     return km_call_error(call, CKR_ARGUMENTS_BAD, &error);
 }

@@ -27,9 +27,9 @@ static enum km_flow parse_client(struct km_call *call, const char *who, struct k
 static enum km_flow check_instance(struct km_call *call, uint64_t instance)
 {
     if (call->resolved.token.instance != instance)
-        return km_call_refuse(
-            call, KM_FAILURE(CONFLICT), CKR_ACTION_PROHIBITED,
-            "the token was initialized again after it was shown; repeat the command");
+        return km_call_refuse(call, KM_FAILURE(CONFLICT), CKR_ACTION_PROHIBITED,
+                              "the token was initialized again after it was shown" KM_REMEDY
+                              "repeat the command");
     return KM_FLOW_CONTINUE;
 }
 
@@ -116,9 +116,10 @@ static enum km_flow prepare_delete(struct km_call *call)
     KM_STEP(check_instance(call, in->instance));
 
     if (in->version != 0 && in->version != call->resolved.token.version)
-        return km_call_refuse(call, KM_FAILURE(CONFLICT), CKR_ACTION_PROHIBITED,
-                              "the token or its objects changed after it was shown, so nothing was "
-                              "deleted; stop its applications, and repeat the command");
+        return km_call_refuse(
+            call, KM_FAILURE(CONFLICT), CKR_ACTION_PROHIBITED,
+            "the token or its objects changed after it was shown, so nothing was deleted" KM_REMEDY
+            "stop its applications, and repeat the command");
     return KM_FLOW_CONTINUE;
 }
 
@@ -208,15 +209,15 @@ static enum km_flow execute_reset(struct km_call *call)
     if (is_equal) {
         KM_STEP(km_change_await_revocations(call)); /* for an interrupted reset */
         return km_call_rv(call, CKR_PIN_INVALID,
-                          "the token has this PIN already, so nothing was changed; if this repeats "
-                          "an interrupted reset, that is complete; otherwise give a new PIN, or a "
-                          "file that does not exist for --generate");
+                          "the token has this PIN already, so nothing was changed" KM_REMEDY
+                          "if this repeats an interrupted reset, that is complete; otherwise give "
+                          "a new PIN, or a file that does not exist for --generate");
     }
 
     KM_STEP(km_pin_equals(call, in->user_type == CKU_SO ? CKU_USER : CKU_SO, &in->pin, &is_equal));
     if (is_equal)
         return km_call_rv(call, CKR_PIN_INVALID,
-                          "the user PIN would equal the SO PIN; choose another PIN");
+                          "the user PIN would equal the SO PIN" KM_REMEDY "choose another PIN");
 
     return km_pin_change(call, in->user_type, &in->pin);
 }
