@@ -92,17 +92,18 @@ static void add_operator_config(const struct doctor *doctor, json_t *finding)
     const struct doctor_view *admin = &doctor->views[DOCTOR_ADMIN];
     const struct km_health_rule *rule = km_health_find_rule(km_json_text(finding, "topic"));
     const char *remedy = km_json_text(finding, "remedy");
-    const char *end = strrchr(remedy, '`');
+    int len = (int)strlen(remedy);
 
-    if (!rule || !rule->needs_operator || !end)
+    if (!rule || !rule->needs_operator || len == 0)
         return;
 
     const char *path =
         km_tls_self(admin->tls)->role == KM_ROLE_OPERATOR ? admin->path : "OPERATOR.CONF";
     KM_CLEANUP(km_freep) char *text = NULL;
 
-    km_check_allocation(asprintf(&text, "%.*s --config %s%s", (int)(end - remedy), remedy,
-                                 KM_SHELL_WORD(path), end) >= 0);
+    /* The option goes before the closing backquote. */
+    km_check_allocation(
+        asprintf(&text, "%.*s --config %s`", len - 1, remedy, KM_SHELL_WORD(path)) >= 0);
     km_sanitize_text(text);
     km_check_allocation(json_object_set_new(finding, "remedy", json_string(text)) == 0);
 }
