@@ -124,7 +124,7 @@ static CK_RV take_page(struct km_session *session, Kmw__Reply *reply)
     }
 
     find->has_more_remote = page->more && page->n_objects > 0;
-    km_listing_add_page(session, reply->token_version);
+    km_listing_add_page(session);
     return CKR_OK;
 }
 
@@ -145,18 +145,6 @@ static CK_RV fetch(struct km_session *session)
     return take_page(session, reply);
 }
 
-static CK_RV add_token_objects(struct km_session *session)
-{
-    struct km_find *find = &session->find;
-    CK_OBJECT_HANDLE listed = find->has_after ? CK_INVALID_HANDLE : km_listing_find(session);
-
-    if (listed == CK_INVALID_HANDLE)
-        return fetch(session);
-
-    find->has_more_remote = false;
-    return km_find_add(find, listed);
-}
-
 CK_RV C_FindObjects(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE_PTR phObject,
                     CK_ULONG ulMaxObjectCount, CK_ULONG_PTR pulObjectCount)
 {
@@ -171,7 +159,7 @@ CK_RV C_FindObjects(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE_PTR phObject,
         if (find->n_returned < find->n_handles)
             phObject[n++] = find->handles[find->n_returned++];
         else if (find->has_more_remote)
-            find->error = add_token_objects(session);
+            find->error = fetch(session);
         else if (find->has_more_aliases)
             find->error = add_aliases(session);
         else

@@ -36,9 +36,7 @@ struct km_object_entry {
     /* For a session copy of a token object, that object, whose key state applies; otherwise 0. */
     CK_OBJECT_HANDLE original;
 
-    /* The last listing that has returned the object, and a hash of its label at that time. */
-    struct km_listing_mark listed;
-    unsigned label_hash;
+    struct km_listing_mark listed; /* the last listing that has returned the object */
 
     UT_hash_handle hh;    /* in the table by handle */
     UT_hash_handle hh_id; /* in token->objects_by_id */

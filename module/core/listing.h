@@ -11,8 +11,8 @@
 void km_listing_begin(struct km_session *session);
 
 /* Records the page that the session's search has just received, whose handles are in
- * session->find. `token_version` is the reply's. */
-void km_listing_add_page(struct km_session *session, uint64_t token_version);
+ * session->find. */
+void km_listing_add_page(struct km_session *session);
 
 /* Ends the reuse of everything that was listed so far, because this process may have changed the
  * token. */
@@ -21,7 +21,3 @@ void km_listing_note_change(struct km_token_entry *token);
 /* True if `object` is from a listing, and any of its cached attributes may be returned. The caller
  * holds the module lock. */
 bool km_listing_is_current(const struct km_object_entry *object);
-
-/* Returns the only token object that matches the session's search, if a listing shows that.
- * Otherwise returns CK_INVALID_HANDLE, and a server must search. */
-CK_OBJECT_HANDLE km_listing_find(const struct km_session *session);

@@ -49,10 +49,7 @@ struct km_listing_mark {
 
 struct km_listing {
     struct km_listing_mark mark;
-    CK_USER_TYPE user;      /* who was logged in */
-    uint64_t token_version; /* of its first page */
     size_t n_objects;
-    Kmw__Template *template; /* owned; only in a token's entry */
 };
 
 struct km_object_entry;
@@ -80,7 +77,6 @@ struct km_token_entry {
     uint64_t version;   /* the latest Reply.token_version */
     int64_t version_ms; /* when a server last confirmed `version` (km_boot_ms) */
 
-    struct km_listing listing;      /* the last complete one */
     uint64_t last_outdated_listing; /* the last that began before a change by this process */
 
     EVP_RAND_CTX *generator; /* for C_GenerateRandom; NULL before its first seed */

@@ -1,9 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The module's round trips do not grow with an application's work."""
 
-import os
 import re
-import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -12,8 +10,6 @@ import pytest
 
 from fixture import ClusterTest, ck, made, wait_until
 from fixture.application import Application
-from fixture.child import MODULE
-from fixture.environment import TIMEOUT_S
 from fixture.forwarder import Forwarder
 
 from .repeated_calls import RepeatedCalls
@@ -98,32 +94,18 @@ class Listing(RoundTripTest):
             shares = list(pool.map(create, (range(i, n_objects, 8) for i in range(8))))
         return [shares[i % 8][i // 8] for i in range(n_objects)]
 
-    def test_reading_and_finding_listed_objects_needs_no_server(self):
-        def list_token():
-            self.application.run("find-all", "read-labels 0 299")
-            self.application.run(*(f"find-label {i}" for i in range(300)))
-
+    def test_reading_listed_objects_needs_no_server(self):
         self.start()
         self.fill(300)
-        self.assert_at_most(5, list_token)
+        self.assert_at_most(5, lambda: self.application.run("find-all", "read-labels 0 299"))
 
-    @pytest.mark.no_sanitizer
-    @pytest.mark.program("p11tool")
-    def test_p11tool_lists_public_keys_in_a_few_round_trips(self):
-        def list_token():
-            done = subprocess.run(
-                ["p11tool", "--provider", MODULE, "--list-all", "pkcs11:token=shared"],
-                env=os.environ | {"KEYMOOT_CONF": str(self.application.config)},
-                capture_output=True,
-                timeout=TIMEOUT_S,
-            )
-            self.assertEqual(done.stdout.count(b"Public key (EC/ECDSA-SECP256R1)"), 40, done.stderr)
-
+    def test_a_search_after_a_listing_sees_other_changes_at_once(self):
         self.start()
-        for i in range(40):
-            names = {"TOKEN": True, "LABEL": b"%d" % i, "ID": bytes([i])}
-            self.user.generate_ec(public=names, **names)
-        self.assert_at_most(10, list_token)
+        objects = self.fill(20)
+
+        self.application.run("find-all")
+        self.assert_ok(self.user.destroy(objects[1]))
+        self.application.run("find-label 1 0")
 
     def test_a_process_sees_its_own_changes_at_once(self):
         self.start()
@@ -138,16 +120,11 @@ class Listing(RoundTripTest):
         self.start()
         objects = self.fill(20, PRIVATE=True)
         hide = "format: 1\nrules: [{id: a, who: [operator/*, officer/*, auditor/*], allow: all}]\n"
-        changes = [
-            (lambda: self.assert_ok(self.user.set(objects[0], LABEL=b"new")), "read-labels new"),
-            (lambda: self.assert_ok(self.user.destroy(objects[1])), "find-label 1 0"),
-        ]
 
-        for change, check in changes:
-            self.application.run("find-all")
-            change()
-            time.sleep(1)
-            self.application.run(check)
+        self.application.run("find-all")
+        self.assert_ok(self.user.set(objects[0], LABEL=b"new"))
+        time.sleep(1)
+        self.application.run("read-labels new")
 
         self.application.run("find-all", "logout", "find-label 2 0", "login", "find-all")
         self.cluster.apply_policy(hide)
