@@ -538,6 +538,15 @@ static void log_failure(const struct km_call *call)
                        call->identity->who, KM_ERROR_TEXT(&call->error), reference);
 }
 
+/* A read reports the token's version from before it looked, so that a concurrent change outdates
+ * its result in the module. */
+static uint64_t reported_version(const struct km_call *call)
+{
+    bool is_read = call->row->kind == KM_KIND_READ || call->row->kind == KM_KIND_LOOKUP;
+
+    return is_read ? call->resolved.first_token_version : call->resolved.token.version;
+}
+
 void km_pipeline_finish(struct km_call *call)
 {
     struct km_service *service = call->service;
@@ -566,7 +575,7 @@ void km_pipeline_finish(struct km_call *call)
     /* A new policy can hide objects, so it invalidates the module's cache too. */
     if (call->resolved.has_token &&
         km_store_token(service->store, call->resolved.token.id, &call->resolved.token))
-        call->out.token_version = call->resolved.token.version + call->policies->version;
+        call->out.token_version = reported_version(call) + call->policies->version;
 
     km_call_report_timing(call);
     call->out.version = KM_WIRE_VERSION;

@@ -83,8 +83,9 @@ struct km_call_sync_state {
 struct km_call_resolved {
     bool has_token;
     struct km_token token;
-    bool is_former_token;    /* of objects in the trash; `token` has only an id and a label */
-    bool has_ticket;         /* the login is valid */
+    uint64_t first_token_version; /* when the request began to look at the token */
+    bool is_former_token;         /* of objects in the trash; `token` has only an id and a label */
+    bool has_ticket;              /* the login is valid */
     struct km_ticket ticket; /* authentic, but perhaps no longer valid; zeroed if there is none */
     const struct km_resolved_object *keys[KM_KEY_ROLES];
     const struct km_resolved_object *listed;

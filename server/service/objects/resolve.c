@@ -62,6 +62,8 @@ static struct km_decision look_up_token(struct km_call *call)
 
     if (!km_store_token(call->service->store, call->in->token.data, &call->resolved.token))
         return (struct km_decision){.rv = CKR_TOKEN_NOT_PRESENT};
+
+    call->resolved.first_token_version = call->resolved.token.version;
     return km_call_decide(call, &request);
 }
 
