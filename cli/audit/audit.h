@@ -89,10 +89,17 @@ bool audit_path_read(const char *path, const struct audit_lines *lines);
 
 /* --- key.c --- */
 
+/* A name of any kind or, if `label` or `cka_id` is set, a URI. */
+struct audit_key_name {
+    const char *text;
+    const char *label;  /* as km_label_escape prints it */
+    const char *cka_id; /* in hexadecimal */
+};
+
 /* Adds to filter->keys, as audit_values_add does, what selects the records of the keys and secrets
  * that have or had `name` in filter->token. `versions` learns their numbers. Logs the error.
  * Errors: CLI_NOT_FOUND, also if `version` is not 0 and none of them has that version. */
-enum cli_exit audit_select_key(struct audit_cluster *cluster, const char *name, const char *cka_id,
+enum cli_exit audit_select_key(struct audit_cluster *cluster, const struct audit_key_name *name,
                                uint32_t version, Kmw__AuditFilter *filter, json_t *versions);
 
 /* --- lookup.c: requests that a search can do without. These log nothing. --- */
@@ -193,8 +200,8 @@ void audit_versions_learn_shown(json_t *versions, const Kmw__KeyShowReply *shown
  */
 uint32_t audit_version_of(const json_t *versions, const json_t *record, const json_t *object);
 
-/* True if `object` is the version that the request used through its key's handle. */
-bool audit_is_used_version(const json_t *record, const json_t *object);
+/* Returns the version that the request used through the handle `object`, or else `object`. */
+const json_t *audit_used_object(const json_t *record, const json_t *object);
 
 /* True if `versions` has learned that the object `id` is a public key. */
 bool audit_is_public_key(const json_t *versions, const char *id);

@@ -26,7 +26,8 @@ struct search {
     struct audit_cluster *cluster;
     char *token; /* as in the filter */
     const char *name;
-    const char *cka_id; /* in hexadecimal, which the key must have too; may be NULL */
+    enum { ANY_NAME, ONLY_LABEL, ONLY_CKA_ID } kind;
+    const char *uri;    /* that `name` is a part of, unless it is ANY_NAME */
     char hex[HEX_SIZE]; /* the name in lower case if it is hexadecimal; otherwise empty */
 
     json_t *names;  /* the filter's keys that stand for the name */
@@ -219,6 +220,12 @@ static void match_in_tokens(struct search *search)
             (is_recorded && !json_object_get(search->tokens, audit_id_text(token->id, id))))
             continue;
 
+        if (search->kind != ANY_NAME) {
+            match(search, token,
+                  (struct key_selector){.label = search->uri, .skips_fingerprints = true});
+            continue;
+        }
+
         match(search, token,
               (struct key_selector){.label = search->name, .skips_fingerprints = is_recorded});
         if (is_recorded)
@@ -273,6 +280,14 @@ static void add_all_versions(struct search *search)
 
 /* --- the name --- */
 
+static void add_cka_id(struct search *search, const char *hex)
+{
+    char name[sizeof(KM_AUDIT_TAG_CKA_ID) + HEX_SIZE];
+
+    snprintf(name, sizeof(name), KM_AUDIT_TAG_CKA_ID "%s", hex);
+    add(search->names, name);
+}
+
 static void add_names(struct search *search)
 {
     const size_t len = strlen(search->name);
@@ -281,13 +296,18 @@ static void add_names(struct search *search)
     char unescaped[KM_LISTED_LABEL_MAX + 1] = "";
     size_t n_bytes = 0;
 
+    if (search->kind == ONLY_CKA_ID) {
+        add_cka_id(search, search->name);
+        return;
+    }
+
     add(search->names, search->name);
 
     size_t unescaped_len = km_label_unescape(search->name, (uint8_t *)unescaped);
     if (unescaped_len == strlen(unescaped))
         add(search->names, unescaped);
 
-    if (key_read_hex(search->name, bytes, sizeof(bytes), &n_bytes))
+    if (search->kind == ANY_NAME && key_read_hex(search->name, bytes, sizeof(bytes), &n_bytes))
         km_hex_encode(bytes, n_bytes, search->hex, sizeof(search->hex));
     if (n_bytes == AUDIT_ID_LEN)
         add(search->names, search->hex);
@@ -303,14 +323,9 @@ static void add_names(struct search *search)
 /* These could be the names of other keys by chance, so they count only if nothing else matches. */
 static void add_last_resorts(struct search *search)
 {
-    char name[sizeof(KM_AUDIT_TAG_CKA_ID) + HEX_SIZE];
-
     search->accepts_namesakes = true;
-    if (search->hex[0] == '\0')
-        return;
-
-    snprintf(name, sizeof(name), KM_AUDIT_TAG_CKA_ID "%s", search->hex);
-    add(search->names, name);
+    if (search->hex[0] != '\0')
+        add_cka_id(search, search->hex);
 }
 
 static void warn_of_namesakes(const struct search *search)
@@ -382,12 +397,14 @@ static json_t *make_sets(struct search *search)
     return sets;
 }
 
-/* Keeps the objects that search->cka_id finds too. Returns false if there may be more. */
-static bool narrow_to_id(struct search *search)
+/* Keeps the objects that `cka_id` finds too. Returns false if there may be more. */
+static bool narrow_to_id(struct search *search, const char *cka_id)
 {
     struct search other = {.cluster = search->cluster,
                            .token = search->token,
-                           .name = search->cka_id,
+                           .name = cka_id,
+                           .kind = ONLY_CKA_ID,
+                           .uri = search->uri,
                            .versions = search->versions};
     json_auto_t *sets = make_sets(&other);
     bool is_whole = find_objects(&other);
@@ -405,7 +422,7 @@ static json_t *select_all(const struct search *search)
 {
     json_t *selected = json_object();
 
-    if (!search->cka_id)
+    if (search->kind == ANY_NAME)
         add(selected, search->name);
     km_check_allocation(json_object_update(selected, search->fingerprints) == 0 &&
                         json_object_update(selected, search->tokens) == 0 &&
@@ -413,12 +430,13 @@ static json_t *select_all(const struct search *search)
     return selected;
 }
 
-static enum cli_exit fill_filter(struct search *search, Kmw__AuditFilter *filter)
+static enum cli_exit fill_filter(struct search *search, const struct audit_key_name *name,
+                                 Kmw__AuditFilter *filter)
 {
     bool is_whole = find_objects(search);
 
-    if (search->cka_id)
-        is_whole &= narrow_to_id(search);
+    if (name->label && name->cka_id)
+        is_whole &= narrow_to_id(search, name->cka_id);
 
     const bool lacks_version = search->version != 0 && !search->has_version;
 
@@ -429,14 +447,14 @@ static enum cli_exit fill_filter(struct search *search, Kmw__AuditFilter *filter
     }
 
     if (count_found(search) == 0)
-        return audit_fail_unknown(search->cluster, "key or secret", search->name, "key list");
+        return audit_fail_unknown(search->cluster, "key or secret", name->text, "key list");
 
     if (lacks_version)
         return KM_LOG_FAILURE(
             CLI_NOT_FOUND,
             "no version %u of '%s' is known, and no stored record names one" KM_REMEDY
             "see `keymoot key list --versions`",
-            search->version, search->name);
+            search->version, name->text);
 
     json_auto_t *selected = select_all(search);
     for (void *at = json_object_iter(selected); at; at = json_object_iter_next(selected, at))
@@ -449,16 +467,21 @@ static enum cli_exit fill_filter(struct search *search, Kmw__AuditFilter *filter
     return CLI_OK;
 }
 
-enum cli_exit audit_select_key(struct audit_cluster *cluster, const char *name, const char *cka_id,
+enum cli_exit audit_select_key(struct audit_cluster *cluster, const struct audit_key_name *name,
                                uint32_t version, Kmw__AuditFilter *filter, json_t *versions)
 {
     struct search search = {.cluster = cluster,
                             .token = filter->token,
-                            .name = name,
-                            .cka_id = cka_id,
+                            .name = name->text,
                             .versions = versions,
                             .version = version};
     json_auto_t *sets = make_sets(&search);
 
-    return fill_filter(&search, filter);
+    if (name->label || name->cka_id) {
+        search.name = name->label ? name->label : name->cka_id;
+        search.uri = name->text;
+        search.kind = name->label ? ONLY_LABEL : ONLY_CKA_ID;
+    }
+
+    return fill_filter(&search, name, filter);
 }

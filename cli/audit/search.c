@@ -23,8 +23,9 @@ struct question {
     bool is_summary;
     bool omits_others;
 
-    char uri_name[KM_QUOTED_SIZE];
-    char uri_id[KM_HEX_SIZE(KEY_ID_MAX)]; /* if the URI has a label too */
+    struct audit_key_name name; /* of `key` */
+    char uri_label[KM_QUOTED_SIZE];
+    char uri_id[KM_HEX_SIZE(KEY_ID_MAX)];
     char uri_token[KM_LISTED_LABEL_MAX + 1];
 };
 
@@ -52,7 +53,8 @@ static enum cli_exit check_objects(struct question *question, json_t *versions)
 {
     if (question->key || question->filter.n_keys == 0)
         return CLI_OK;
-    return audit_select_key(&question->cluster, question->filter.keys[0], NULL /* cka_id */,
+    return audit_select_key(&question->cluster,
+                            &(struct audit_key_name){.text = question->filter.keys[0]},
                             0 /* version */, &question->filter, versions);
 }
 
@@ -69,9 +71,8 @@ static enum cli_exit answer(struct question *question)
 
     KM_TRY(audit_cluster_open(cluster));
     if (question->key)
-        KM_TRY(audit_select_key(cluster, question->key,
-                                question->uri_id[0] ? question->uri_id : NULL,
-                                question->selection.version, filter, versions));
+        KM_TRY(audit_select_key(cluster, &question->name, question->selection.version, filter,
+                                versions));
 
     if (question->is_summary)
         summary = audit_summarize(cluster, filter, &question->selection,
@@ -104,22 +105,21 @@ static enum cli_exit answer(struct question *question)
 
 /* --- options --- */
 
-/* Replaces a URI in question->key with the key's label or id, and takes the token from it. */
+/* Sets question->name. A URI also gives the token. */
 static void read_uri(struct question *question)
 {
     struct key_uri uri;
 
+    question->name.text = question->key;
     if (!question->key || !key_uri_parse(question->key, &uri))
         return;
 
     if (uri.label_len > 0)
-        question->key = km_label_escape(km_bytes(uri.label, uri.label_len), question->uri_name);
-    else
-        question->key =
-            km_hex_encode(uri.id, uri.id_len, question->uri_name, sizeof(question->uri_name));
-
-    if (uri.label_len > 0 && uri.id_len > 0)
-        km_hex_encode(uri.id, uri.id_len, question->uri_id, sizeof(question->uri_id));
+        question->name.label =
+            km_label_escape(km_bytes(uri.label, uri.label_len), question->uri_label);
+    if (uri.id_len > 0)
+        question->name.cka_id =
+            km_hex_encode(uri.id, uri.id_len, question->uri_id, sizeof(question->uri_id));
     if (question->filter.token[0] == '\0')
         question->filter.token = memcpy(question->uri_token, uri.token, uri.token_len);
 }

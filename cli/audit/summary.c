@@ -232,7 +232,8 @@ static void learn_keys(struct known_keys *keys, json_t *record)
 
         /* Copies follow the named keys, and the record does not say of which one they are. */
         const json_t *fingerprint = json_object_get(object, "fingerprint");
-        is_mixed |= fingerprint && !json_equal(fingerprint, json_object_get(first, "fingerprint"));
+        is_mixed |= fingerprint && strcmp(role, "version") != 0 &&
+                    !json_equal(fingerprint, json_object_get(first, "fingerprint"));
 
         bool is_implied = strcmp(role, "version") == 0 || (strcmp(role, "copy") == 0 && !is_mixed);
         if (is_implied || is_one_key)
@@ -351,7 +352,8 @@ static void add_subject(const struct known_keys *known, const json_t *record, co
     subject->object = object;
     km_audit_field_text(object, "id", subject->id, sizeof(subject->id));
     subject->version = audit_version_of(known->versions, record, object);
-    strcpy(subject->own_id, subject->id);
+    km_audit_field_text(audit_used_object(record, object), "id", subject->own_id,
+                        sizeof(subject->own_id));
     resolve_key(known, subject->id);
 
     struct subject *first = subjects;
@@ -365,8 +367,7 @@ static void add_subject(const struct known_keys *known, const json_t *record, co
 
     if (first->version != subject->version)
         first->version = 0;
-    if (audit_is_used_version(record, object) ||
-        audit_is_public_key(known->versions, first->own_id) ||
+    if (audit_is_public_key(known->versions, first->own_id) ||
         (!json_object_get(known->secret, first->own_id) &&
          json_object_get(known->secret, subject->own_id)))
         strcpy(first->own_id, subject->own_id);

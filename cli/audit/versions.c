@@ -63,9 +63,19 @@ static bool has_role(const json_t *object, const char *role)
     return strcmp(km_json_text(object, "role"), role) == 0;
 }
 
-bool audit_is_used_version(const json_t *record, const json_t *object)
+static bool is_used_version(const json_t *record, const json_t *object)
 {
     return has_role(object, "version") && !km_audit_has_operation(record, CHANGE_STATE);
+}
+
+const json_t *audit_used_object(const json_t *record, const json_t *object)
+{
+    const json_t *objects = json_object_get(record, "objects");
+
+    for (size_t i = 1; has_role(object, "key") && i < json_array_size(objects); i++)
+        if (is_used_version(record, json_array_get(objects, i)))
+            return json_array_get(objects, i);
+    return object;
 }
 
 /* Returns the version that `record` itself gives for `object`, or 0. */
@@ -76,7 +86,7 @@ static uint32_t stated_version(const json_t *record, const json_t *object)
 
     if (km_audit_has_operation(record, MAKE_VERSION))
         return has_role(object, "new") ? number : 0;
-    return has_role(object, "key") || audit_is_used_version(record, object) ? number : 0;
+    return has_role(object, "key") || is_used_version(record, object) ? number : 0;
 }
 
 /* True if `record` shows that the key of `object` has not been rotated yet. */

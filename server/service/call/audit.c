@@ -105,19 +105,22 @@ static const Kml__Metadata *hidden_object(const struct km_call *call, const Prot
     return object && km_bytes_equal(object->id, *id) ? object : NULL;
 }
 
+static void add_version(struct record *record, const struct km_object *version)
+{
+    struct km_audit_object *object = &record->objects[record->event.n_objects++];
+
+    *object = (struct km_audit_object){
+        .role = "version", .is_unresolved = true, .has_fingerprint = version->fingerprint.len > 0};
+    memcpy(object->id, version->id, KM_ID_LEN);
+    memcpy(object->fingerprint, version->fingerprint.data, sizeof(object->fingerprint));
+}
+
 /* A later version of a transparent key is used under the id and the metadata of its handle. */
 static void add_used_version(struct record *record, const struct km_resolved_object *key)
 {
-    const struct km_object *version = key ? key->stored : NULL;
-
-    if (!version || memcmp(version->id, key->policy_object.metadata->id.data, KM_ID_LEN) == 0)
-        return;
-
-    struct km_audit_object *object = &record->objects[record->event.n_objects++];
-    *object = (struct km_audit_object){.role = "version", .is_unresolved = true};
-    memcpy(object->id, version->id, KM_ID_LEN);
-    object->has_fingerprint = version->fingerprint.len > 0;
-    memcpy(object->fingerprint, version->fingerprint.data, sizeof(object->fingerprint));
+    if (key && key->stored &&
+        memcmp(key->stored->id, key->policy_object.metadata->id.data, KM_ID_LEN) != 0)
+        add_version(record, key->stored);
 }
 
 static void add_named_keys(struct record *record, const struct km_call *call)
@@ -290,7 +293,7 @@ enum km_err km_service_audit_result(struct km_service *service, struct km_audit_
     return km_audit_write(service->audit, &event);
 }
 
-/* This function and the next return false if the record has no room for an object. */
+/* This function and the next two return false if the record has no room for an object. */
 static bool add_changed(struct record *record, const char *role, ProtobufCBinaryData id)
 {
     if (has_object(record, &id))
@@ -299,6 +302,18 @@ static bool add_changed(struct record *record, const char *role, ProtobufCBinary
         return false;
 
     add_object(record, role, &id, NULL, NULL);
+    return true;
+}
+
+static bool add_changed_version(struct record *record, struct km_store *store,
+                                ProtobufCBinaryData id)
+{
+    KM_CLEANUP(km_object_unrefp) const struct km_object *version = km_store_object(store, id.data);
+
+    if (!version || has_object(record, &id) || record->event.n_objects == OBJECTS_MAX)
+        return add_changed(record, "version", id);
+
+    add_version(record, version);
     return true;
 }
 
@@ -330,7 +345,7 @@ static void describe_key_state(struct record *record, const struct km_call *call
     /* All versions come first, because a client can make any number of copies. */
     for (size_t i = 0; series && i < series->n_versions; i++)
         for (size_t k = 0; k < series->versions[i]->n_ids && fits; k++)
-            fits = add_changed(record, "version", series->versions[i]->ids[k]);
+            fits = add_changed_version(record, store, series->versions[i]->ids[k]);
 
     for (size_t i = 0; series && i < series->n_versions && fits; i++) {
         KM_CLEANUP(km_object_unrefp)
@@ -469,9 +484,9 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
         return KM_OK;
 
     describe(call, &record);
-    for (size_t i = 0; call->audit.changed && i < call->audit.n_changed; i++)
-        add_changed(&record, call->audit.changed[i].role,
-                    km_bytes(call->audit.changed[i].id, KM_ID_LEN));
+    for (size_t i = 0;
+         call->audit.changed && i < call->audit.n_changed && event->n_objects < OBJECTS_MAX; i++)
+        record.objects[event->n_objects++] = call->audit.changed[i];
 
     /* Whoever has the master key can make up any number of names, so they share one budget. */
     if (km_caller_is_unlisted(call)) {

@@ -280,7 +280,8 @@ class Names(SearchTest):
             return [(row["version"], row["object"], row["count"], row["proposed"]) for row in rows]
 
         used = secret["data", 2]
-        for option in "--key=data", *(f"--objects={used[n]}" for n in ("object", "fingerprint")):
+        names = key.id.hex(), used["object"], used["fingerprint"]
+        for option in "--key=data", *(f"--objects={name}" for name in names):
             self.assertEqual(found("use.encrypt", option), [(2, used["object"], 1, 0)], option)
 
         for (name, version), row in secret.items():
@@ -290,7 +291,8 @@ class Names(SearchTest):
                         found(operation, f"--key={name}", f"--version={version}"),
                         [(version, row["object"], 1, 1)],
                     )
-            self.assertEqual([each[2:] for each in found("key.suspend", f"--key={name}")], [(1, 1)])
+            for option in f"--key={name}", f"--objects={row['fingerprint']}":
+                self.assertEqual([each[2:] for each in found("key.suspend", option)], [(1, 1)])
 
     def test_a_uri_selects_by_both_its_label_and_its_id(self):
         self.start()
@@ -299,11 +301,16 @@ class Names(SearchTest):
             _, key = self.user.generate_ec(TOKEN=True, **names)
             for _ in range(count):
                 self.assert_ok(self.user.sign(key))
+        for label in b"02", b"03":
+            self.user.generate_aes(TOKEN=True, LABEL=label)
         self.settle()
 
-        self.assertEqual(self.counts("use.sign", "--key=pkcs11:object=a;id=%02"), [(1, 2)])
-        for uri in "pkcs11:object=a;id=%03", "pkcs11:object=b;id=%01":
-            self.assertEqual(list(self.summary("--key", uri, status=9)), ["error"])
+        for uri, counts in ("object=a;id=%02", [2]), ("id=%02", [2, 3]), ("object=a", [1, 2]):
+            found = self.counts("use.sign", f"--key=pkcs11:{uri}")
+            self.assertEqual(sorted(count for _, count in found), counts, uri)
+        for uri in "object=a;id=%03", "object=b;id=%01", "id=%03", "object=01":
+            error = self.summary(f"--key=pkcs11:{uri}", status=9)["error"]
+            self.assertIn(uri, error["message"])
 
 
 class Periods(SearchTest):
