@@ -582,13 +582,13 @@ enum km_err km_backup_read(const char *path, struct km_backup *ret)
         err = KM_LOG_FAILURE(KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
     else if (err == KM_ERR_VERSION)
         km_log(KM_LOG_ERROR,
-               "%s has backup format %u, but this release reads only formats up to %d; use a "
-               "newer release of keymoot",
+               "%s has backup format %u, but this release reads only formats up to %d" KM_REMEDY
+               "use a newer release of keymoot",
                path, backup.header->version, KM_BACKUP_VERSION);
     else if (predates_first_release(&backup))
         err = KM_LOG_FAILURE(KM_ERR_TOO_OLD, "%s was %s", path, km_err_text(KM_ERR_TOO_OLD));
     else if (!backup.header && !can_have_magic(&backup))
-        km_log(KM_LOG_ERROR, "%s is not a keymoot backup; check the path", path);
+        km_log(KM_LOG_ERROR, "%s is not a keymoot backup" KM_REMEDY "check the path", path);
     else
         km_log(KM_LOG_ERROR, "%s is not a keymoot backup, or was changed after it was signed",
                path);

@@ -44,16 +44,22 @@ struct work {
     char so_pin_prompt[96];
 };
 
+static int failed_with(const struct km_error *error)
+{
+    km_result_set_error(KM_ERROR_TEXT(error), km_error_remedy(error), &error->request);
+    km_print_hanging(stderr, 2, "keymoot: error: %s\n", KM_ERROR_TEXT(error));
+    return EXIT_FAILURE;
+}
+
 __attribute__((format(printf, 1, 2))) static int failed(const char *format, ...)
 {
-    char text[2 * KM_ERROR_CAUSE_MAX];
+    struct km_error error = {0};
     va_list args;
 
     va_start(args, format);
-    vsnprintf(text, sizeof(text), format, args);
+    km_error_vset(&error, format, args);
     va_end(args);
-    km_print_hanging(stderr, 2, "keymoot: error: %s\n", text);
-    return EXIT_FAILURE;
+    return failed_with(&error);
 }
 
 /* --- the running server --- */
@@ -122,14 +128,14 @@ static int init(struct work *w)
 
     read_cluster(w);
     if (km_hsm_list_keysets(&w->conf.hsm.conf, &held, &w->error))
-        return failed("%s", KM_ERROR_TEXT(&w->error));
+        return failed_with(&w->error);
     if (!is_admitted(w, &held))
-        return failed("%s (the cluster has key sets; if all HSMs and spares are lost, see keymoot "
-                      "hsm reset)",
+        return failed("%s (the cluster has key sets" KM_REMEDY
+                      "if all HSMs and spares are lost, see keymoot hsm reset)",
                       KM_ERROR_TEXT(&w->error));
 
     if (km_hsm_init(&w->conf.hsm.conf, &existing, &w->error))
-        return failed("%s", KM_ERROR_TEXT(&w->error));
+        return failed_with(&w->error);
 
     km_result_set("key_set=%u changed=%d", existing > 0 ? existing : 1, existing == 0);
     if (existing > 0) {
@@ -157,12 +163,12 @@ static int request(struct work *w)
     const char *path = w->files.out;
 
     if (km_hsm_request(&w->conf.hsm.conf, &w->credentials, &file, fingerprint, &w->error))
-        return failed("%s", KM_ERROR_TEXT(&w->error));
+        return failed_with(&w->error);
 
     bool is_written = km_ceremony_files_write(&w->files, file, &w->error);
     free(file.data);
     if (!is_written)
-        return failed("%s", KM_ERROR_TEXT(&w->error));
+        return failed_with(&w->error);
 
     printf("Wrote %s, a request for the cluster's key sets. Its fingerprint is:\n\n"
            "    %s\n\n"
@@ -186,7 +192,7 @@ static int join(struct work *w)
     read_cluster(w);
     if (km_hsm_join(&w->conf.hsm.conf, &w->credentials, &w->files.in, &w->cluster.listed,
                     !w->options->no_sponsor, &sets, &w->error))
-        return failed("%s", KM_ERROR_TEXT(&w->error));
+        return failed_with(&w->error);
 
     if (!w->is_online)
         km_print(stdout, "The cluster was not asked whether the sponsor was removed.\n");
@@ -272,14 +278,14 @@ static int sponsor(struct work *w)
     struct km_keyset_list held;
 
     if (!check_hsm(w, &held))
-        return failed("%s", KM_ERROR_TEXT(&w->error));
+        return failed_with(&w->error);
 
     if (km_hsm_request_read(&w->conf.hsm.conf, &w->credentials, &w->files.in, attestation, &info,
                             &w->error))
         return failed("%s: %s", w->options->in, KM_ERROR_TEXT(&w->error));
     if (!w->is_online && has_served(w) && !w->options->allows_offline)
-        return failed("cannot ask the cluster whether server %s was removed; start server %s, or "
-                      "make sure of that yourself and add --allow-offline",
+        return failed("cannot ask the cluster whether server %s was removed" KM_REMEDY
+                      "start server %s, or make sure of that yourself and add --allow-offline",
                       info.server, w->conf.name);
     if (!w->is_online)
         km_print(stdout, "The cluster was not asked whether server %s was removed.\n", info.server);
@@ -293,7 +299,7 @@ static int sponsor(struct work *w)
     bool is_written = !err && km_ceremony_files_write(&w->files, grant, &w->error);
     free(grant.data);
     if (!is_written)
-        return failed("%s", KM_ERROR_TEXT(&w->error));
+        return failed_with(&w->error);
 
     km_print(stdout,
              "Wrote %s, which contains the key sets, wrapped for the HSM of server %s only.\n"
@@ -354,7 +360,7 @@ static int rotate(struct work *w)
     struct km_keyset_list held;
 
     if (!check_hsm(w, &held) || !check_older_sets(w, &held))
-        return failed("%s", KM_ERROR_TEXT(&w->error));
+        return failed_with(&w->error);
 
     unsigned current = km_keyset_list_newest(&w->cluster.listed);
     unsigned number = km_keyset_list_newest(&held);
@@ -366,7 +372,7 @@ static int rotate(struct work *w)
         number = (number > current ? number : current) + 1;
 
     if (km_hsm_rotate(&w->conf.hsm.conf, so_pin(w), number, &w->error))
-        return failed("%s", KM_ERROR_TEXT(&w->error));
+        return failed_with(&w->error);
 
     notify_server(w);
     km_result_set("key_set=%u", number);
@@ -390,7 +396,7 @@ static int discard(struct work *w)
     bool is_declined;
 
     if (km_ceremony_discard(&w->conf, &w->options->confirm, &is_declined, &w->error))
-        return failed("%s", KM_ERROR_TEXT(&w->error));
+        return failed_with(&w->error);
     if (is_declined) /* km_confirm has said so */
         return EXIT_FAILURE;
 
@@ -403,7 +409,7 @@ static int check_token(struct work *w)
     bool works = km_hsm_check_run(&w->conf, w->files.so_pin, w->options->unit, &w->error);
 
     if (km_hsm_check_close_report(&w->error) != KM_OK || !works)
-        return failed("%s", KM_ERROR_TEXT(&w->error));
+        return failed_with(&w->error);
     return EXIT_SUCCESS;
 }
 
@@ -417,10 +423,10 @@ static int status_for_master_key(struct work *w)
     const struct km_conf_hsm *hsm = &w->conf.hsm;
 
     if (km_source_protection(w->conf.master_key) != KM_PROTECTION_HSM)
-        return failed("the HSM is unused, because it does not encrypt the master key; run `keymoot "
-                      "master-key protect --protection hsm`");
+        return failed("the HSM is unused, because it does not encrypt the master key" KM_REMEDY
+                      "run `keymoot master-key protect --protection hsm`");
     if (km_master_key_test_hardware(w->conf.master_key, &w->error) != KM_OK)
-        return failed("%s", KM_ERROR_TEXT(&w->error));
+        return failed_with(&w->error);
 
     km_print_hanging(stdout, STATUS_INDENT,
                      "server   %s: its HSM is up, and decrypts the master key\n", w->conf.name);
@@ -545,14 +551,14 @@ static int run_command(struct work *w, int (*run)(struct work *w))
     /* Both need the caller's rights, which the next step gives up. */
     if (run == check_token ? km_hsm_check_open_report(w->options->out, &error) != KM_OK
                            : !unlock_tls_key(w, &error))
-        return failed("%s", KM_ERROR_TEXT(&error));
+        return failed_with(&error);
 
     if (!km_ceremony_files_open(&w->files, w->options, &w->conf, &error))
-        code = failed("%s", KM_ERROR_TEXT(&error));
+        code = failed_with(&error);
     else if (run == status || flock(fd, LOCK_EX | LOCK_NB) == 0)
         code = run(w);
     else if (errno == EWOULDBLOCK)
-        code = failed("another keymoot hsm command is using %s; wait for it to finish",
+        code = failed("another keymoot hsm command is using %s" KM_REMEDY "wait for it to finish",
                       w->options->config);
     else
         code = failed("cannot lock %s: %s", w->options->config, strerror(errno));
@@ -589,7 +595,7 @@ int km_ceremony_run(const struct km_offline_options *options)
     else
         err = km_server_conf_read(options->config, &w.conf, &error);
     if (err)
-        return failed("%s; --server-config takes a server.conf", KM_ERROR_TEXT(&error));
+        return failed("%s" KM_REMEDY "--server-config takes a server.conf", KM_ERROR_TEXT(&error));
 
     w.credentials = (struct km_hsm_credentials){w.conf.certificate, w.conf.key, w.conf.ca};
     if (km_log_open("keymoot", "none", KM_LOG_ERROR)) /* errors are printed by failed() */
@@ -597,11 +603,11 @@ int km_ceremony_run(const struct km_offline_options *options)
 
     int code;
     if (!w.conf.hsm.is_there)
-        code = failed("%s has no [hsm] section; see docs/reference/hsm.md for examples",
+        code = failed("%s has no [hsm] section" KM_REMEDY "see docs/reference/hsm.md for examples",
                       options->config);
     else if (w.conf.hsm.is_master_key_only && run != check_token && run != status)
-        code = failed("%s has mode = " KM_HSM_MASTER_KEY_MODE ", which needs no key set; to keep "
-                      "keys in the HSM, see \"Changing the mode\" in docs/reference/hsm.md",
+        code = failed("%s has mode = " KM_HSM_MASTER_KEY_MODE ", which needs no key set" KM_REMEDY
+                      "to keep keys in the HSM, see \"Changing the mode\" in docs/reference/hsm.md",
                       options->config);
     else
         code = run_command(&w, run);

@@ -45,7 +45,7 @@ static int init(const struct km_server_conf *conf, bool is_join)
 
     enum km_err err = create_data_dir(conf, is_join, &is_repeat, &error);
     if (err) {
-        km_log(KM_LOG_ERROR, "%s", KM_ERROR_TEXT(&error));
+        (void)KM_LOG_REASON(EXIT_FAILURE, &error);
         return err == KM_ERR_CONF ? EX_CONFIG : EXIT_FAILURE;
     }
 
@@ -65,9 +65,11 @@ int km_init_run(const struct km_offline_options *options)
     KM_CLEANUP(km_server_conf_fini) struct km_server_conf conf = {0};
     struct km_error error = {0};
 
-    if (km_server_conf_read(options->config, &conf, &error) != KM_OK)
-        return KM_LOG_FAILURE(EX_CONFIG, "%s%s", KM_ERROR_TEXT(&error),
-                              km_file_exists(options->config) ? "" : "; name a server.conf");
+    if (km_server_conf_read(options->config, &conf, &error) != KM_OK) {
+        if (error.lacks_file)
+            km_error_advise(&error, "name a server.conf");
+        return KM_LOG_REASON(EX_CONFIG, &error);
+    }
 
     return init(&conf, options->joins);
 }

@@ -248,7 +248,8 @@ int km_check_main(const char *path, const char *user, bool is_json)
     else if (km_path_absolute(path, absolute) && km_preflight_access(absolute, R_OK, &error))
         add_error(&report, "permissions", &error, "name the server's configuration file");
     else if (km_server_conf_read(path, &conf, &error) != KM_OK)
-        add_error(&report, "configuration", &error, "correct the file");
+        add_error(&report, "configuration", &error,
+                  error.lacks_file ? "check the path" : "correct the file");
     else
         run_checks(&conf, &report);
 

@@ -21,9 +21,12 @@ enum km_err km_contents_load(ProtobufCBinaryData snapshot, struct km_store **ret
 
     if (err) {
         km_store_free(store);
-        return KM_LOG_FAILURE(
-            err, "cannot load the cluster's state: %s%s", km_err_text(err),
-            err == KM_ERR_VERSION ? "; a newer release wrote it, so use that or a later one" : "");
+        if (err == KM_ERR_VERSION)
+            return KM_LOG_FAILURE(err,
+                                  "cannot load the cluster's state: %s" KM_REMEDY
+                                  "a newer release wrote it, so use that or a later one",
+                                  km_err_text(err));
+        return KM_LOG_FAILURE(err, "cannot load the cluster's state: %s", km_err_text(err));
     }
 
     *ret = store;

@@ -28,7 +28,7 @@ static enum km_err write_log(struct km_restore_job *job, struct km_data_dir *dir
 
     enum km_err err = km_data_dir_create(dir, &log);
     if (err)
-        km_log(KM_LOG_ERROR, "%s", KM_ERROR_TEXT(&dir->error));
+        (void)KM_LOG_REASON(EXIT_FAILURE, &dir->error);
     return err;
 }
 

@@ -106,14 +106,6 @@ def test_no_code_searches_a_message():
         assert not re.search(rf"{in_page}|\.(test|exec)\([\w.]*{text}", script.read_text())
 
 
-def test_only_constants_are_divided_at_their_semicolon():
-    """Use km_error_copy or km_call_error for a message that was formatted."""
-    assert product_files_with(r'strstr\([^;]*("; ?"|SEPARATOR)') <= {"common/util/error.c"}
-    functions = "km_error_set_constant|km_call_refuse|km_attr_refuse|km_p11_refuse"
-    formatted = r"(error|cause|result|reply)(\.|->)reason"
-    assert not product_files_with(rf"\b({functions})\([^;]*{formatted}")
-
-
 def test_refusals_are_recognized_whatever_their_status():
     """Use cli_is_refusal."""
     assert not product_files_with(r"[=!]= CLI_REFUSED|case CLI_REFUSED")

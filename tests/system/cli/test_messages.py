@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The form of errors, and what a terminal adds: wrapping, color and messages during waits."""
 
+import json
 import re
 import subprocess
 import time
@@ -42,6 +43,20 @@ class Messages(ApprovalTest):
         for remedy in re.findall("`.*?`", process.stderr):
             self.assertIn(remedy, text)
         return text
+
+    def test_commands_for_a_server_give_the_remedy_as_a_field(self):
+        self.start(entry("policy"))
+        config = self.cluster.servers[0].config
+
+        for command, path, remedy in (
+            ("hsm status", config, "see docs/reference/hsm.md"),
+            ("hsm init", "/none", "--server-config takes a server.conf"),
+            ("cluster init", "/none", "name a server.conf"),
+        ):
+            process = self.cluster.keymoot(*command.split(), "--json", config=path)
+            error = json.loads(process.stdout)["error"]
+            self.assertTrue(error["remedy"].startswith(remedy), error)
+            self.assertTrue(error["message"].endswith(f"; {error['remedy']}"), error)
 
     def test_refusals(self):
         self.start(entry("policy, delete-token"))
