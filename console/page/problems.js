@@ -57,9 +57,6 @@ const hasFinding = (status, topic) => status.findings.some((finding) => finding.
 
 function* showFindings(status) {
   for (const { topic, severity, cause, remedy } of status.findings) {
-    // A server that is down is listed already, and explains why another zone is vital.
-    if (topic === "zone-loss" && hasFinding(status, "server-down")) continue;
-
     yield problem(SEVERITY_TONES.get(severity), TOPIC_VIEWS.get(topic), heading(cause), "",
       sentence(remedy));
   }

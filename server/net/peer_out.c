@@ -633,8 +633,7 @@ static void check_attempt(struct outbound *peer, int64_t elapsed_ms)
         return;
 
     /* `keymoot cluster status` shows the reason without context, so it has the address. */
-    km_error_set(&error, "cannot connect" KM_REMEDY "check that keymootd is running at %s",
-                 peer->route->address);
+    km_error_set(&error, "cannot connect to %s", peer->route->address);
     report_error(peer, KM_ERROR_TEXT(&error));
 }
 
