@@ -123,7 +123,7 @@ enum cli_exit cli_token_set(void)
 {
     const char *consistency = NULL;
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &cli_options.token, "LABEL", .help = "token label",
+        {NULL, KM_OPT_TEXT, &cli_options.token, "LABEL", .alias = "token", .help = "token label",
          .is_required = true},
         {"consistency", KM_OPT_TEXT, &consistency, "MODE",
          .help = "lease: a server uses keys while its lease is valid; strict: a quorum confirms "

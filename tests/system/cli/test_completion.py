@@ -104,7 +104,8 @@ class CompletionTest(ClusterTest):
 
     def test_a_label_cannot_inject_a_command_or_an_option(self):
         for label in "$(reboot)", "a;reboot", "--yes", "a --yes", "*":
-            self.officer("key", "create", "--token", "web", label)
+            options = "--token", "web", "--config", self.cluster.config("officer/officer")
+            self.cluster.run_offline("key", "create", *options, "--", label)
 
         self.assertEqual(self.complete(f"keymoot key destroy {self.options} --token web "), ["www"])
 
