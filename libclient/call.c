@@ -259,8 +259,11 @@ static enum km_err send_request(struct km_client *client, Kmw__Request *request,
     struct km_error causes = {0};
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-    if (error)
-        error->request = (struct km_failed_request){0};
+    /* The reference stays with the texts of an earlier failure, which a success leaves alone. */
+    if (error) {
+        error->request.id = error->request.approval_id = 0;
+        error->request.rule[0] = '\0';
+    }
 
     enum km_err cause = km_client_try_call(client, request, true /* retryable */, &reply, &causes);
     enum km_err err = cause ? describe_failure(cause, KM_ERROR_TEXT(&causes), error)

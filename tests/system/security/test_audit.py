@@ -41,7 +41,7 @@ class Records(ClusterTest):
             "object.copy": {("key", kek.id), ("new", copy.id)},
             "key.wrap": {("key", kek.id), ("target", base.id)},
             "key.unwrap": {("key", kek.id), ("new", unwrapped.id)},
-            "key.suspend": {("key", private.id)},
+            "key.suspend": {("key", private.id), ("copy", public.id)},
         }
         for operation, objects in expected.items():
             with self.subTest(operation):
