@@ -206,7 +206,7 @@ static void check_quorum(const struct cluster_report *report, const struct km_fi
 
 void cluster_hsms_add(struct cluster_hsms *working, const char *server, const Kmw__HsmStatus *hsm)
 {
-    if (!cluster_is_hsm_working(hsm))
+    if (!hsm || !cluster_is_hsm_working(hsm))
         return;
 
     km_hsm_count_add_server(&working->hsms, server, hsm);
