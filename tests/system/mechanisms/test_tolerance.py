@@ -19,6 +19,7 @@ from .tolerance import REFUSED, TOLERATED, Probes
 
 SOFTHSM = "/usr/lib/softhsm/libsofthsm2.so"
 GUIDE = " ".join((SOURCE / "docs/reference/migration.md").read_text().split())
+LIMITS = (SOURCE / "docs/reference/limits.md").read_text()
 
 # PyKCS11 uses the 2.40 interface, and raises KeyError for a value that it does not know.
 LIST_WITH_PYKCS11 = f"""
@@ -71,7 +72,7 @@ class Tolerance(ClusterTest):
             softhsm, keymoot = self.both("refused", index)
             self.assertEqual(softhsm, "OK", documented)
             self.assertNotEqual(keymoot, "OK", documented)
-            self.assertIn(documented, GUIDE)
+            self.assertIn(documented, GUIDE + LIMITS)
             if logged:
                 self.assertRegex(self.log.read_text(), f"warn: refused with CKR_.*{logged}")
 
