@@ -120,13 +120,13 @@ class Page(ClusterTest):
 
         page.wait_for("All is well")
         self.cluster.servers[2].kill()
-        page.wait_for("1 problem needs attention", "Server c in zone c is down", "keymoot doctor")
+        page.wait_for("3 problems need attention", "Server c in zone c is down", "keymoot doctor")
         page.wait_for("One more failure stops the cluster")
-        page.wait_for(f"keymootd is running at {self.cluster.servers[2].address[0]}:")
+        page.wait_for(f"cannot connect to {self.cluster.servers[2].address[0]}:")
         page.click("#refresh")
-        page.wait_for("Partly verified", "1 problem needs attention")
+        page.wait_for("Partly verified", "3 problems need attention")
         page.check_layout("down-overview")
-        page.open("cluster", "2 of 3", "Down", "1 problem needs attention")
+        page.open("cluster", "2 of 3", "Down", "3 problems need attention")
         page.check_layout("down-cluster")
 
         # The verification that lacked the server is not reported once the server is back.
