@@ -917,6 +917,7 @@ enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, 
         .thread_name = "km-client-io",
         .n_threads = handshake_threads(),
         .n_group_threads = km_listener_threads(),
+        .borrows_threads = true,
         .body_max = KM_FRAME_MAX,
     };
     enum km_err err = KM_ERR_NOMEM;

@@ -3,14 +3,17 @@
  * Accepts connections using nng's streams, and exchanges messages on them in nng's wire format,
  * the Scalability Protocols (SP).
  *
- * nng's task threads are shared by the whole process, so its callbacks only assemble messages. A
- * complete message goes to the listener's own I/O threads, and a busy client port therefore cannot
- * delay the links between servers. A separate acceptor thread admits connections and runs the tick.
+ * nng's task threads are shared by the whole process. A complete message therefore goes to the
+ * listener's own I/O threads, so that a busy client port cannot delay the links between servers.
+ * But waking a thread costs more than a signature, so while no other message waits, up to half of
+ * nng's threads handle the message that they have assembled. A separate acceptor thread admits
+ * connections and runs the tick.
  *
  * A pipe's input is in exactly one place at a time, and its buffer needs no lock:
  *
  *   nng receive --> advance() --> ready queue --> I/O thread: on_message --> advance() ...
  *                      |                                 \--> on_end, if the pipe is closed
+ *                      |--> on_message on the same thread --> advance() ...
  *                      \--> parked until the previous reply has been written
  */
 #define _GNU_SOURCE /* pthread_cond_clockwait */
@@ -35,6 +38,7 @@
 #define THREADS_PER_CORE 2
 #define THREADS_MIN 2
 #define THREADS_MAX 32
+#define BORROWED_MAX 4 /* and at most one for each core; nng has two for each, up to 16 */
 
 struct km_listener {
     struct km_listener_conf conf; /* without its strings */
@@ -62,6 +66,7 @@ struct km_pipe {
     nng_stream *stream;
     nng_aio *receive_aio;
     nng_aio *send_aio;
+    nng_aio *direct_aio; /* see write_at_once */
     void *arg;
 
     /* The input; see the diagram above. */
@@ -97,6 +102,7 @@ void km_pipe_unref(struct km_pipe *pipe)
     km_pipe_close(pipe);
     nng_aio_free(pipe->receive_aio);
     nng_aio_free(pipe->send_aio);
+    nng_aio_free(pipe->direct_aio);
 
     nng_stream_free(pipe->stream);
     pthread_mutex_destroy(&pipe->lock);
@@ -134,14 +140,44 @@ static bool is_closed(struct km_pipe *pipe)
 
 /* --- sending */
 
-/* Starts writing pipe->unsent. Returns false if nothing is left or the pipe is closed. Requires
- * the pipe's lock. */
+static void note_written(struct km_pipe *pipe, size_t written)
+{
+    for (int i = 0; i < 2 && written > 0; i++) {
+        size_t n = MIN(written, pipe->unsent[i].iov_len);
+
+        pipe->unsent[i].iov_buf = (uint8_t *)pipe->unsent[i].iov_buf + n;
+        pipe->unsent[i].iov_len -= n;
+        written -= n;
+    }
+}
+
+/* Writes what the socket takes without waiting. This aio has no callback, so none of nng's threads
+ * is woken for it. An error shows again when the rest is written. */
+static void write_at_once(struct km_pipe *pipe)
+{
+    (void)nng_aio_set_iov(pipe->direct_aio, 2, pipe->unsent);
+    nng_stream_send(pipe->stream, pipe->direct_aio);
+    nng_aio_cancel(pipe->direct_aio);
+    nng_aio_wait(pipe->direct_aio);
+    note_written(pipe, nng_aio_count(pipe->direct_aio));
+}
+
+static bool has_unsent(const struct km_pipe *pipe)
+{
+    return !pipe->is_closed && pipe->unsent[0].iov_len + pipe->unsent[1].iov_len > 0;
+}
+
+/* Writes pipe->unsent. Returns true if on_written will continue with a rest. Requires the pipe's
+ * lock. */
 static bool start_write(struct km_pipe *pipe)
 {
-    if (pipe->is_closed || pipe->unsent[0].iov_len + pipe->unsent[1].iov_len == 0)
+    if (has_unsent(pipe))
+        write_at_once(pipe);
+
+    pipe->state = has_unsent(pipe) ? SENDING : IDLE;
+    if (pipe->state == IDLE)
         return false;
 
-    pipe->state = SENDING;
     (void)nng_aio_set_iov(pipe->send_aio, 2, pipe->unsent);
     nng_stream_send(pipe->stream, pipe->send_aio);
     return true;
@@ -150,23 +186,14 @@ static bool start_write(struct km_pipe *pipe)
 static void on_written(void *arg)
 {
     struct km_pipe *pipe = arg;
-    size_t written = nng_aio_count(pipe->send_aio);
     bool was_parked = false;
 
     pthread_mutex_lock(&pipe->lock);
     if (nng_aio_result(pipe->send_aio) != 0)
         close_locked(pipe);
 
-    for (int i = 0; i < 2 && written > 0; i++) {
-        size_t n = MIN(written, pipe->unsent[i].iov_len);
-
-        pipe->unsent[i].iov_buf = (uint8_t *)pipe->unsent[i].iov_buf + n;
-        pipe->unsent[i].iov_len -= n;
-        written -= n;
-    }
-
+    note_written(pipe, nng_aio_count(pipe->send_aio));
     if (!start_write(pipe)) {
-        pipe->state = IDLE;
         was_parked = pipe->is_parked;
         pipe->is_parked = false;
     }
@@ -311,11 +338,13 @@ static bool is_pipelined(const struct km_pipe *pipe)
            (pipe->state == IN_PROGRESS || pipe->in_len > pipe->message_len);
 }
 
-/* Passes the pipe's input on: to nng for more bytes, or to an I/O thread. */
-static void advance(struct km_pipe *pipe)
+enum input_state { WAITING, READY, ENDED };
+
+/* Passes the pipe's input to nng for more bytes, or parks it, unless the pipe has an event. */
+static enum input_state examine_input(struct km_pipe *pipe)
 {
     const char *violation = parse_input(pipe);
-    bool is_ready = false;
+    enum input_state state = WAITING;
 
     pthread_mutex_lock(&pipe->lock);
     if (!violation && is_pipelined(pipe))
@@ -325,9 +354,8 @@ static void advance(struct km_pipe *pipe)
         close_locked(pipe);
     }
 
-    bool has_ended = pipe->is_closed;
-    if (has_ended) {
-        is_ready = true;
+    if (pipe->is_closed) {
+        state = ENDED;
     } else if (pipe->message_len == 0 && !pipe->send_next) {
         nng_iov space = {pipe->in + pipe->in_len, pipe->in_cap - pipe->in_len};
 
@@ -337,12 +365,36 @@ static void advance(struct km_pipe *pipe)
         pipe->is_parked = true; /* a fast client can be ahead of on_written */
     } else {
         pipe->state = pipe->listener->conf.is_reply_optional ? IDLE : IN_PROGRESS;
-        is_ready = true;
+        state = READY;
     }
 
     pthread_mutex_unlock(&pipe->lock);
-    if (is_ready)
-        km_ready_add(pipe->listener->ready, &pipe->entry, has_ended);
+    return state;
+}
+
+static void queue_event(struct km_pipe *pipe, enum input_state state)
+{
+    if (state != WAITING)
+        km_ready_add(pipe->listener->ready, &pipe->entry, state == ENDED);
+}
+
+static void advance(struct km_pipe *pipe)
+{
+    queue_event(pipe, examine_input(pipe));
+}
+
+static void deliver_message(struct km_ready_entry *entry)
+{
+    struct km_pipe *pipe = (struct km_pipe *)entry;
+    size_t body_offset = KM_SP_LENGTH_LEN + pipe->header.len;
+
+    pipe->listener->events.on_message(pipe->arg, &pipe->header, pipe->in + body_offset,
+                                      pipe->message_len - body_offset);
+
+    consume_input(pipe, pipe->message_len);
+    pipe->message_len = 0;
+    pipe->body_max = pipe->listener->conf.body_max;
+    advance(pipe);
 }
 
 static void on_read(void *arg)
@@ -354,7 +406,9 @@ static void on_read(void *arg)
     else
         km_pipe_close(pipe);
 
-    advance(pipe);
+    enum input_state state = examine_input(pipe);
+    if (state != READY || !km_ready_try_serve(pipe->listener->ready, &pipe->entry, deliver_message))
+        queue_event(pipe, state);
 }
 
 /* --- I/O threads */
@@ -386,19 +440,6 @@ bool km_pipe_is_reset(const struct km_pipe *pipe)
     return nng_stream_get_addr(pipe->stream, NNG_OPT_REMADDR, &remote) != 0;
 }
 
-static void deliver_message(struct km_pipe *pipe)
-{
-    size_t body_offset = KM_SP_LENGTH_LEN + pipe->header.len;
-
-    pipe->listener->events.on_message(pipe->arg, &pipe->header, pipe->in + body_offset,
-                                      pipe->message_len - body_offset);
-
-    consume_input(pipe, pipe->message_len);
-    pipe->message_len = 0;
-    pipe->body_max = pipe->listener->conf.body_max;
-    advance(pipe);
-}
-
 static void handle_ready(struct km_ready_entry *entry)
 {
     struct km_pipe *pipe = (struct km_pipe *)entry;
@@ -410,7 +451,7 @@ static void handle_ready(struct km_ready_entry *entry)
         KM_TAKE(pipe->send_next)(pipe->arg, &pipe->header);
         advance(pipe);
     } else {
-        deliver_message(pipe);
+        deliver_message(entry);
     }
 }
 
@@ -448,7 +489,8 @@ static struct km_pipe *pipe_new(struct km_listener *listener, nng_stream *stream
     pipe->in_cap = SMALL_BUFFER;
 
     if (!pipe->in || nng_aio_alloc(&pipe->receive_aio, on_read, pipe) != 0 ||
-        nng_aio_alloc(&pipe->send_aio, on_written, pipe) != 0) {
+        nng_aio_alloc(&pipe->send_aio, on_written, pipe) != 0 ||
+        nng_aio_alloc(&pipe->direct_aio, NULL, NULL) != 0) {
         km_pipe_unref(pipe);
         return NULL;
     }
@@ -616,7 +658,9 @@ enum km_err km_listener_open(const struct km_listener_conf *conf,
                              struct km_listener **ret, struct km_error *error)
 {
     struct km_listener *listener = calloc(1, sizeof(*listener));
-    struct km_ready_queue *ready = km_ready_new(conf->n_threads, conf->n_group_threads);
+    struct km_ready_queue *ready =
+        km_ready_new(conf->n_threads, conf->n_group_threads,
+                     conf->borrows_threads ? MIN(km_core_count(), BORROWED_MAX) : 0);
 
     if (!listener || !ready) {
         free(listener);

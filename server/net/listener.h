@@ -43,6 +43,7 @@ struct km_listener_conf {
     const char *thread_name;  /* of the I/O threads; at most 15 characters */
     unsigned n_threads;       /* I/O threads, 1 to 32, and the limit for ungrouped pipes */
     unsigned n_group_threads; /* further I/O threads, 0 to 32, and the limit for each group */
+    bool borrows_threads;     /* nng's threads may act as I/O threads for pipes in a group */
     size_t body_max;          /* bytes in the body of a request */
     bool is_reply_optional;   /* a request is complete when on_message returns */
 
@@ -58,8 +59,8 @@ struct km_pipe_events {
      * acceptor thread. */
     void *(*on_open)(void *arg, struct km_pipe *pipe, const struct sockaddr *from);
 
-    /* A request has arrived. `header` and `body` are borrowed for the call. Runs on an I/O thread.
-     */
+    /* A request has arrived. `header` and `body` are borrowed for the call. Runs on an I/O thread
+     * or, with `borrows_threads`, on one of nng's. */
     void (*on_message)(void *pipe_arg, const struct km_pipe_header *header, const uint8_t *body,
                        size_t len);
 

@@ -58,6 +58,7 @@ struct km_ready_group {
 
 struct km_ready_queue {
     unsigned source_base; /* see source_index */
+    unsigned borrowed_max;
 
     pthread_mutex_t lock; /* protects the fields below, and the entries' links */
     pthread_cond_t wakeup;
@@ -65,6 +66,7 @@ struct km_ready_queue {
     struct km_ready_group *waiting; /* the groups with ready pipes, in the order of their turns */
     struct km_ready_list sources[SOURCES][PRIORITIES];
     unsigned n_ready;
+    unsigned n_borrowed; /* threads in km_ready_try_serve */
     unsigned random_state;
     bool is_closing; /* ends the I/O threads */
 };
@@ -235,7 +237,8 @@ bool km_ready_has(struct km_ready_queue *ready, const struct km_ready_entry *pip
 
 /* --- the queue and its threads */
 
-struct km_ready_queue *km_ready_new(unsigned n_ungrouped_threads, unsigned n_group_threads)
+struct km_ready_queue *km_ready_new(unsigned n_ungrouped_threads, unsigned n_group_threads,
+                                    unsigned n_borrowed_threads)
 {
     struct km_ready_queue *ready = calloc(1, sizeof(*ready));
 
@@ -245,6 +248,7 @@ struct km_ready_queue *km_ready_new(unsigned n_ungrouped_threads, unsigned n_gro
     for (size_t i = 0; i < GROUPS; i++)
         ready->groups[i].n_available = i == UNGROUPED ? n_ungrouped_threads : n_group_threads;
 
+    ready->borrowed_max = n_borrowed_threads;
     ready->source_base = 1 + (unsigned)(km_random_id() % (SOURCES - 1));
     ready->random_state = (unsigned)km_random_id();
     pthread_mutex_init(&ready->lock, NULL);
@@ -252,27 +256,56 @@ struct km_ready_queue *km_ready_new(unsigned n_ungrouped_threads, unsigned n_gro
     return ready;
 }
 
+/* Requires the lock, and releases it meanwhile. */
+static void serve_pipe(struct km_ready_queue *ready, struct km_ready_entry *pipe,
+                       void (*handle)(struct km_ready_entry *pipe))
+{
+    struct km_ready_group *group = pipe->group; /* the handler may change it or free the pipe */
+
+    group->n_available--;
+    pthread_mutex_unlock(&ready->lock);
+
+    handle(pipe);
+
+    pthread_mutex_lock(&ready->lock);
+    group->n_available++;
+}
+
 void km_ready_serve(struct km_ready_queue *ready, void (*handle)(struct km_ready_entry *pipe))
 {
     pthread_mutex_lock(&ready->lock);
     while (!ready->is_closing) {
         struct km_ready_entry *pipe = dequeue_ready(ready);
-        if (!pipe) {
+
+        if (pipe)
+            serve_pipe(ready, pipe, handle);
+        else
             pthread_cond_wait(&ready->wakeup, &ready->lock);
-            continue;
-        }
-
-        struct km_ready_group *group = pipe->group; /* the handler may change it or free the pipe */
-        group->n_available--;
-        pthread_mutex_unlock(&ready->lock);
-
-        handle(pipe);
-
-        pthread_mutex_lock(&ready->lock);
-        group->n_available++;
     }
 
     pthread_mutex_unlock(&ready->lock);
+}
+
+bool km_ready_try_serve(struct km_ready_queue *ready, struct km_ready_entry *pipe,
+                        void (*handle)(struct km_ready_entry *pipe))
+{
+    pthread_mutex_lock(&ready->lock);
+
+    bool may_serve = pipe->group != &ready->groups[UNGROUPED] && pipe->group->n_available > 0 &&
+                     !ready->waiting && ready->n_borrowed < ready->borrowed_max;
+    if (may_serve) {
+        pipe->is_overdue = false;
+        ready->n_borrowed++;
+        serve_pipe(ready, pipe, handle);
+        ready->n_borrowed--;
+
+        /* Another pipe may have waited for this thread's place in its group. */
+        if (ready->waiting || ready->is_closing)
+            pthread_cond_signal(&ready->wakeup);
+    }
+
+    pthread_mutex_unlock(&ready->lock);
+    return may_serve;
 }
 
 void km_ready_close(struct km_ready_queue *ready)
@@ -280,6 +313,9 @@ void km_ready_close(struct km_ready_queue *ready)
     pthread_mutex_lock(&ready->lock);
     ready->is_closing = true;
     pthread_cond_broadcast(&ready->wakeup);
+    while (ready->n_borrowed > 0)
+        pthread_cond_wait(&ready->wakeup, &ready->lock);
+
     pthread_mutex_unlock(&ready->lock);
 }
 

@@ -24,14 +24,20 @@ struct km_ready_entry {
     struct km_ready_entry *next;
 };
 
-/* The numbers say how many threads the ungrouped pipes, and each group, may occupy at once. Returns
- * NULL when out of memory. */
-struct km_ready_queue *km_ready_new(unsigned n_ungrouped_threads, unsigned n_group_threads);
+/* The numbers say how many threads the ungrouped pipes, each group, and km_ready_try_serve may
+ * occupy at once. Returns NULL when out of memory. */
+struct km_ready_queue *km_ready_new(unsigned n_ungrouped_threads, unsigned n_group_threads,
+                                    unsigned n_borrowed_threads);
 
 /* Calls `handle` for one pipe after another, until km_ready_close. Each I/O thread runs this. */
 void km_ready_serve(struct km_ready_queue *ready, void (*handle)(struct km_ready_entry *pipe));
 
-/* Makes every km_ready_serve return. */
+/* Calls `handle` for a pipe that is not queued, on the calling thread, if the pipe is in a group
+ * and it is its turn. Returns false otherwise. */
+bool km_ready_try_serve(struct km_ready_queue *ready, struct km_ready_entry *pipe,
+                        void (*handle)(struct km_ready_entry *pipe));
+
+/* Makes every km_ready_serve return, and waits for km_ready_try_serve. */
 void km_ready_close(struct km_ready_queue *ready);
 
 /* Frees `ready`, which no thread may be serving. NULL is allowed. */

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A listener with one I/O thread: the order in which it handles the messages of its pipes, and the
- * TCP options of their connections.
+ * A listener: the order in which it handles the messages of its pipes, the threads that it uses,
+ * and the TCP options of their connections.
  */
 #include "tests/unit/unit.h"
 
@@ -12,6 +12,7 @@
 #include <netinet/tcp.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
@@ -23,6 +24,7 @@
 
 /* The bodies of the messages. */
 enum { PRIORITIZED = 'p', ORDINARY = 'o', CROWD = 'c', SINGLE = 's', BLOCKING = 'b' };
+enum { JOINS_GROUP = 'g', HELD = 'h' };
 enum { FIRST_NUMBER = 128, N_NUMBERED = 100 };
 
 static atomic_int n_ordinary;
@@ -39,6 +41,10 @@ static atomic_bool is_blocked;
 static struct km_pipe *_Atomic last_opened;
 static atomic_int n_numbered;
 static atomic_int n_in_order;
+
+static atomic_int n_grouped;
+static atomic_int n_held;
+static atomic_int n_held_by_nng;
 
 static atomic_bool is_memory_short;
 static const char *_Atomic last_violation;
@@ -80,6 +86,22 @@ static void on_message(void *pipe, const struct km_pipe_header *header, const ui
     (void)len;
     if (body[0] == BLOCKING) {
         is_blocked = true;
+        WAIT_UNTIL(!is_blocked);
+        return;
+    }
+
+    if (body[0] == JOINS_GROUP) {
+        km_pipe_set_group(pipe, "group");
+        n_grouped++;
+        return;
+    }
+
+    if (body[0] == HELD) {
+        char thread[16];
+
+        prctl(PR_GET_NAME, thread);
+        n_held_by_nng += strcmp(thread, "test") != 0;
+        n_held++;
         WAIT_UNTIL(!is_blocked);
         return;
     }
@@ -143,13 +165,16 @@ static int send_messages(int port, uint8_t body, size_t n)
     return fd;
 }
 
-static struct km_listener *open_listener(int port)
+static struct km_listener *open_with_groups(int port, unsigned n_group_threads)
 {
     static const struct km_pipe_events events = {on_open, on_message, on_end, on_tick};
     char address[32];
     const struct km_listener_conf conf = {.address = address,
                                           .thread_name = "test",
                                           .n_threads = 1,
+                                          .n_group_threads = n_group_threads,
+                                          .borrows_threads = n_group_threads > 0,
+
                                           .body_max = BODY_MAX,
                                           .is_reply_optional = true};
     struct km_listener *listener;
@@ -159,6 +184,11 @@ static struct km_listener *open_listener(int port)
     snprintf(address, sizeof(address), "127.0.0.1:%d", port);
     assert_int_equal(km_listener_open(&conf, &events, NULL, &listener, &error), KM_OK);
     return listener;
+}
+
+static struct km_listener *open_listener(int port)
+{
+    return open_with_groups(port, 0);
 }
 
 static void close_listener(struct km_listener *listener, int n_pipes)
@@ -272,6 +302,36 @@ static int find_other_end(int client)
     return -1;
 }
 
+static void handlers_that_block_leave_nng_threads_for_other_pipes(void **state)
+{
+    enum { N_PIPES = 24 }; /* more than nng has threads */
+    const uint8_t held[] = {0, 0, 0, 0, 0, 0, 0, 5, 0x80, 0, 0, 1, HELD};
+    int port = net_free_port();
+    struct km_listener *listener = open_with_groups(port, N_PIPES);
+    int fds[N_PIPES + 1];
+
+    (void)state;
+    n_single = 0;
+    for (int i = 0; i < N_PIPES; i++)
+        fds[i] = send_messages(port, JOINS_GROUP, 1);
+    WAIT_UNTIL(n_grouped == N_PIPES);
+
+    is_blocked = true;
+    for (int i = 0; i < N_PIPES; i++) {
+        assert_int_equal(write(fds[i], held, sizeof(held)), sizeof(held));
+        WAIT_UNTIL(n_held == i + 1);
+    }
+
+    fds[N_PIPES] = send_messages(port, SINGLE, 1);
+    WAIT_UNTIL(n_single == 1);
+    assert_in_range(n_held_by_nng, 1, 4);
+
+    is_blocked = false;
+    for (int i = 0; i <= N_PIPES; i++)
+        close(fds[i]);
+    close_listener(listener, N_PIPES + 1);
+}
+
 static void check_keepalive_and_close(int client)
 {
     int fd = find_other_end(client);
@@ -331,6 +391,7 @@ int main(void)
         cmocka_unit_test(a_prioritized_flood_leaves_turns_to_others),
         cmocka_unit_test(a_source_gets_one_turn_for_all_its_pipes),
         cmocka_unit_test(a_long_queue_is_not_served_oldest_first),
+        cmocka_unit_test(handlers_that_block_leave_nng_threads_for_other_pipes),
         cmocka_unit_test(the_first_connections_get_the_short_keepalive_too),
         cmocka_unit_test(a_lack_of_memory_is_not_reported_as_an_oversized_message),
     };
