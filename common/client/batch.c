@@ -106,9 +106,12 @@ static void wait_in_queue(struct km_batch_queue *queue, struct km_batch_entry *e
 }
 
 /* A message costs more than a signature, so only a quarter of those in flight may be less than a
- * full batch. The caller holds the lock. */
+ * full batch, and none while answered threads may soon fill it. The caller holds the lock. */
 static bool may_send(const struct km_batch_queue *queue, unsigned n_entries)
 {
+    if (n_entries < KM_BATCH_MAX && queue->n_waking > 0)
+        return false;
+
     /* If batching has just been disabled, the queue must still drain. */
     if (queue->n_messages == 0)
         return true;
@@ -116,6 +119,21 @@ static bool may_send(const struct km_batch_queue *queue, unsigned n_entries)
     if (n_entries < KM_BATCH_MAX)
         return 4 * queue->n_messages < queue->concurrency;
     return queue->n_messages < queue->concurrency;
+}
+
+/* Releases the lock, and starts the next batch if it may be sent. */
+static void unlock_and_send(struct km_batch_queue *queue)
+{
+    struct km_batch_entry *next = NULL;
+
+    if (queue->first && may_send(queue, queue->n_queued)) {
+        next = pop(queue);
+        begin_message(queue, next);
+    }
+
+    pthread_mutex_unlock(&queue->lock);
+    if (next)
+        wake(next, KM_BATCH_LEADER);
 }
 
 enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, struct km_batch_entry *entry,
@@ -153,25 +171,26 @@ enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, struct km_b
         return KM_BATCH_LEADER;
 
     wait_in_queue(queue, entry, until);
+    if (entry->role != KM_BATCH_LEADER) {
+        pthread_mutex_lock(&queue->lock);
+        queue->n_waking--;
+        unlock_and_send(queue);
+    }
+
     return entry->role;
 }
 
 void km_batch_queue_leave(struct km_batch_queue *queue, const struct km_batch_entry *leader)
 {
     pthread_mutex_lock(&queue->lock);
-    for (; leader; leader = leader->next)
-        queue->n_requests--;
     queue->n_messages--;
-
-    struct km_batch_entry *next = NULL;
-    if (queue->first && may_send(queue, queue->n_queued)) {
-        next = pop(queue);
-        begin_message(queue, next);
+    queue->n_requests--;
+    for (const struct km_batch_entry *entry = leader->next; entry; entry = entry->next) {
+        queue->n_requests--;
+        queue->n_waking++;
     }
 
-    pthread_mutex_unlock(&queue->lock);
-    if (next)
-        wake(next, KM_BATCH_LEADER);
+    unlock_and_send(queue);
 }
 
 enum km_err km_batch_pack(const struct km_batch_entry *leader, uint8_t **ret, size_t *ret_len)

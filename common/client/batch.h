@@ -40,6 +40,7 @@ struct km_batch_queue {
     struct km_batch_entry **last;
     unsigned n_requests; /* queued or in flight */
     unsigned n_queued;
+    unsigned n_waking;       /* threads that have been answered, but have not yet run */
     unsigned n_messages;     /* in flight */
     unsigned n_to_batch;     /* further requests to which the limits on messages apply */
     atomic_uint concurrency; /* the limit on messages in flight */
