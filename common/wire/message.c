@@ -209,6 +209,61 @@ void *km_message_decode(const ProtobufCMessageDescriptor *descriptor, ProtobufCA
     return protobuf_c_message_unpack(descriptor, allocator, len, data);
 }
 
+static bool is_among(const struct km_field *fields, size_t n,
+                     const ProtobufCMessageDescriptor *type, const ProtobufCFieldDescriptor *field)
+{
+    for (size_t i = 0; i < n; i++)
+        if (fields[i].type == type && fields[i].offset == field->offset)
+            return true;
+    return false;
+}
+
+/* A field as it is encoded. */
+struct encoded_field {
+    uint64_t tag;
+    uint64_t number;
+    ProtobufCBinaryData bytes;
+};
+
+static bool read_field(struct km_reader *in, struct encoded_field *ret)
+{
+    struct km_reader bytes = {0};
+
+    *ret = (struct encoded_field){0};
+    if (!read_varint(in, &ret->tag) || !read_value(in, ret->tag & 7, &ret->number, &bytes))
+        return false;
+
+    ret->bytes = km_bytes(bytes.data, bytes.len);
+    return true;
+}
+
+bool km_message_is_like(const ProtobufCMessageDescriptor *descriptor, ProtobufCBinaryData a,
+                        ProtobufCBinaryData b, const struct km_field *variable, size_t n)
+{
+    struct km_reader in_a = {.data = a.data, .len = a.len};
+    struct km_reader in_b = {.data = b.data, .len = b.len};
+
+    while (in_a.len > 0 || in_b.len > 0) {
+        struct encoded_field x;
+        struct encoded_field y;
+
+        if (!read_field(&in_a, &x) || !read_field(&in_b, &y) || x.tag != y.tag ||
+            x.bytes.len != y.bytes.len)
+            return false;
+        if (x.number == y.number && km_bytes_equal(x.bytes, y.bytes))
+            continue;
+
+        const ProtobufCFieldDescriptor *field =
+            protobuf_c_message_descriptor_get_field(descriptor, (unsigned)(x.tag >> 3));
+        if (field->type == PROTOBUF_C_TYPE_MESSAGE
+                ? !km_message_is_like(field->descriptor, x.bytes, y.bytes, variable, n)
+                : !is_among(variable, n, descriptor, field))
+            return false;
+    }
+
+    return true;
+}
+
 enum km_err km_message_pack(const ProtobufCMessage *message, ProtobufCBinaryData *ret)
 {
     uint8_t *data = malloc(protobuf_c_message_get_packed_size(message) + 1);

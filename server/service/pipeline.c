@@ -20,11 +20,16 @@
  * No stage before authorize uses a key or changes anything. A stage that must block on a thread
  * that may not returns KM_FLOW_NEEDS_BLOCKING, and the request starts again on another thread.
  * It also starts again if it was refused and the leader has newer state.
+ *
+ * The stages up to check decide, and never look at the bytes that a key is used on. Key uses of one
+ * batch that differ only in those bytes therefore share one decision. Each passes the later stages
+ * by itself.
  */
 #include "server/service/pipeline.h"
 
 #include "common/client/client.h"
 #include "common/crypto/mech_param.h"
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/log_limiter.h"
 #include "common/wire/message.h"
@@ -43,6 +48,7 @@
 #include "server/service/ops/pkcs11/login.h"
 #include "server/service/state/usage.h"
 
+#include <assert.h>
 #include <string.h>
 
 #define CONFLICT_ATTEMPTS_MAX 5 /* see KM_ROW_RERUNS */
@@ -383,7 +389,7 @@ static enum km_flow check_deadline(struct km_call *call)
         call, "the deadline passed while this identity's share of the threads was in use");
 }
 
-static enum km_flow run_stages(struct km_call *call)
+static enum km_flow decide(struct km_call *call)
 {
     km_rate_limit_refund(call);
     km_call_reset(call);
@@ -399,8 +405,45 @@ static enum km_flow run_stages(struct km_call *call)
     KM_STEP(km_alerts_check_block(call));
     KM_STEP(resolve(call));
     KM_STEP(authorize(call));
-    if (call->row->functions->check)
-        KM_STEP(call->row->functions->check(call));
+    return call->row->functions->check ? call->row->functions->check(call) : KM_FLOW_CONTINUE;
+}
+
+void km_pipeline_share_decision(struct km_call *call, ProtobufCBinaryData message,
+                                const struct km_call *decided, ProtobufCBinaryData decided_message)
+{
+    static const struct km_field variable[] = {
+        {&kmw__request__descriptor, offsetof(Kmw__Request, id)},
+        {&kmw__request__descriptor, offsetof(Kmw__Request, time_ms)},
+        {&kmw__crypto_request__descriptor, offsetof(Kmw__CryptoRequest, data)},
+        {&kmw__crypto_request__descriptor, offsetof(Kmw__CryptoRequest, signature)},
+    };
+
+    assert(decided->parsed.use && decided->outcome.is_executed);
+    if (!km_message_is_like(&kmw__request__descriptor, message, decided_message, variable,
+                            KM_COUNT(variable)) ||
+        !km_replica_lease_covers(call->service->replica, call->in->time_ms))
+        return;
+
+    call->identity = decided->identity;
+    call->policies = decided->policies;
+    call->policy = decided->policy;
+    call->parsed = decided->parsed;
+    call->parsed.use = call->in->use;
+    call->sync = decided->sync;
+    call->resolved = decided->resolved;
+    call->prepared = decided->prepared;
+    call->access = decided->access;
+    call->access.n_limits_charged = 0;
+    call->audit = decided->audit;
+    call->out = decided->out;
+    call->has_shared_decision = true;
+}
+
+static enum km_flow run_stages(struct km_call *call)
+{
+    if (!call->has_shared_decision)
+        KM_STEP(decide(call));
+    call->has_shared_decision = false;
 
     /* Each server counts by itself, and must refuse an excess cheaply. */
     if (km_rate_limit_charge(call) != KM_FLOW_CONTINUE) {

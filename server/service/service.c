@@ -5,7 +5,7 @@
  * and freed.
  *
  * A batch has several CryptoRequests in one message. Each member is a separate call with its own
- * checks, audit record and result. The receiving thread sends the quick members to the key process
+ * limits, audit record and result. The receiving thread sends the quick members to the key process
  * as one message. The others run in parallel on the pools, and the thread that finishes the last
  * one sends the reply.
  *
@@ -161,7 +161,8 @@ _Static_assert(KM_BATCH_MAX <= KM_BACKEND_BATCH_MAX, "a batch must fit in one me
 struct km_batch {
     struct km_call *call;
     struct km_call *members[KM_BATCH_MAX]; /* owned by `call`; one without a reply was refused */
-    atomic_uint n_pending;                 /* members in a pool, plus one while submitting */
+    size_t decided;        /* the last quick member; the members after it may share its decision */
+    atomic_uint n_pending; /* members in a pool, plus one while submitting */
 };
 
 static const Kmw__Reply not_batchable = {
@@ -211,11 +212,17 @@ static void finish_member(struct km_call *member)
 }
 
 /* Runs a member up to its use of the key. Returns true if that may happen within the batch. */
-static bool start_member(struct km_call *member, const ProtobufCBinaryData *message)
+static bool start_member(struct km_batch *batch, size_t i)
 {
-    if (km_pipeline_decode(member, message->data, message->len) != KM_FLOW_CONTINUE ||
+    const ProtobufCBinaryData *messages = batch->call->in->batch->messages;
+    struct km_call *member = batch->members[i];
+
+    if (km_pipeline_decode(member, messages[i].data, messages[i].len) != KM_FLOW_CONTINUE ||
         member->in->op_case != KMW__REQUEST__OP_USE)
         return false;
+    if (batch->decided < i)
+        km_pipeline_share_decision(member, messages[i], batch->members[batch->decided],
+                                   messages[batch->decided]);
 
     member->is_in_batch = true;
     enum km_flow flow = km_pipeline_run(member);
@@ -246,20 +253,24 @@ static enum km_flow execute_batch(struct km_call *call)
     KM_CHECK_MEMORY(call, batch);
 
     batch->call = call;
+    batch->decided = SIZE_MAX;
+
     for (size_t i = 0; i < in->n_messages; i++) {
         struct km_call *member = km_call_new(call->service, call->identity);
         KM_CHECK_MEMORY(call, member && km_call_own_call(call, member));
 
         batch->members[i] = member;
-        bool is_ready = start_member(member, &in->messages[i]);
-        if (is_ready && !member->sync.is_confirming && km_use_is_quick(member))
+        bool is_ready = start_member(batch, i);
+        if (is_ready && !member->sync.is_confirming && km_use_is_quick(member)) {
             quick[n_quick++] = member;
-        else if (is_ready && call->request) /* it came from the network */
+            batch->decided = i;
+        } else if (is_ready && call->request) { /* it came from the network */
             pending[n_pending++] = member;
-        else if (is_ready && member->sync.is_confirming) /* a caller in this process has no pools */
+        } else if (is_ready && member->sync.is_confirming) { /* a local caller has no pools */
             finish_member(member);
-        else if (member->packed_len == 0) /* the client will send it alone */
+        } else if (member->packed_len == 0) { /* the client will send it alone */
             km_rate_limit_refund(member);
+        }
     }
 
     km_batch_use_keys(quick, n_quick);

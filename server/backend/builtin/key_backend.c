@@ -65,6 +65,11 @@ static void call_batch(struct km_backend *backend, struct km_batched_request *ba
     for (size_t i = 0; i < n; i++)
         list[i] = &batch[i].request;
 
+    /* The key process takes a missing record to be that of the request before. */
+    for (size_t i = n - 1; i > 0; i--)
+        if (list[i]->object == list[i - 1]->object)
+            list[i]->object = NULL;
+
     km_key_process_call(backend, list, n, replies);
     for (size_t i = 0; i < n; i++)
         batch[i].result = finish(list[i], replies[i], NULL, &batch[i].data, &batch[i].error);

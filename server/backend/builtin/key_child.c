@@ -107,6 +107,7 @@ static enum km_err serve_batch(struct km_backend *builtin, struct km_ipc_channel
     struct km_key_reply replies[KM_BACKEND_BATCH_MAX];
     Kmh__Reply *list[KM_BACKEND_BATCH_MAX];
     Kmh__Batch out = KMH__BATCH__INIT;
+    Kml__Object *object = NULL;
 
     if (batch->n_requests > KM_BACKEND_BATCH_MAX)
         return KM_ERR_TOO_LARGE;
@@ -114,8 +115,13 @@ static enum km_err serve_batch(struct km_backend *builtin, struct km_ipc_channel
     out.replies = list;
     out.n_replies = batch->n_requests;
     for (size_t i = 0; i < out.n_replies; i++) {
-        km_key_child_execute(builtin, batch->requests[i], &replies[i]);
-        km_child_request_wipe(batch->requests[i]);
+        Kmh__Request request = *batch->requests[i];
+
+        /* Uses of the same key bring its record only once. */
+        object = request.object ? request.object : object;
+        request.object = object;
+        km_key_child_execute(builtin, &request, &replies[i]);
+        km_child_request_wipe(&request);
         list[i] = &replies[i].message;
     }
 

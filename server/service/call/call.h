@@ -169,6 +169,7 @@ struct km_call {
     const struct km_op_row *row;       /* NULL: the request could not be decoded */
     struct km_client_request *request; /* NULL: from km_service_call_as, or a member of a batch */
     bool is_in_batch;
+    bool has_shared_decision;           /* see km_pipeline_share_decision */
     struct km_batch *batch;             /* set while a member of a batch runs on a pool */
     const struct km_identity *peer;     /* the holder of the connection's certificate */
     const struct km_identity *identity; /* the caller: `peer`, or a workload or a KMIP client */

@@ -114,7 +114,8 @@ class Tokens(ClusterTest):
 
 class Batches(ClusterTest):
     def setUp(self):
-        self.user = self.start_cluster().new_token()
+        self.cluster = self.start_cluster()
+        self.user = self.cluster.new_token()
         _, key = self.user.generate_ec()
         self.use = wire.CryptoRequest(
             key=reference(key), mechanism=mechanism("ECDSA"), data=bytes(32)
@@ -144,6 +145,52 @@ class Batches(ClusterTest):
             return first == "OK"
 
         wait_until(first_request_is_served, "the valid request is not BUSY")
+
+    def replies_to(self, messages):
+        batch = self.assert_ok(self.user.call(batch={"messages": messages})).batch
+        return [wire.Reply.FromString(reply) for reply in batch.messages]
+
+    def test_a_request_does_not_share_the_decision_on_a_different_one(self):
+        def flipped(data):
+            return data[:-1] + bytes([data[-1] ^ 1])
+
+        def using(**fields):
+            use = wire.CryptoRequest()
+            use.CopyFrom(self.use)
+            use.MergeFrom(wire.CryptoRequest(**fields))
+            return self.encode(use=use)
+
+        # Each is as long as the valid request.
+        for name, message in {
+            "ticket": self.encode(use=self.use, ticket=flipped(self.user.ticket)),
+            "token": self.encode(use=self.use, token=flipped(self.user.token.id)),
+            "key": using(key=reference(self.user.generate_ec(SIGN=False)[1])),
+            "mechanism": using(mechanism=mechanism("AES_ECB")),
+        }.items():
+            with self.subTest(name):
+                self.assertEqual(len(message), len(self.valid))
+                replies = self.replies_to([self.valid, message, self.valid])
+                self.assertEqual([outcome(r) == "OK" for r in replies], [True, False, True])
+
+    def test_like_requests_get_their_own_results_and_audit_records(self):
+        keys = [self.user.generate_aes() for _ in range(2)]
+        uses = [
+            dict(
+                operation="ENCRYPT",
+                key=reference(keys[i // 4]),
+                mechanism=mechanism("AES_ECB"),
+                data=bytes([i] * 16),
+            )
+            for i in range(8)
+        ]
+        expected = [self.assert_ok(self.user.call(use=use)).use.data for use in uses]
+
+        replies = self.replies_to([self.encode(use=u, id=100 + i) for i, u in enumerate(uses)])
+        self.assertEqual([self.assert_ok(reply).use.data for reply in replies], expected)
+
+        records = self.cluster.final_audit_records("use.encrypt")
+        self.assertEqual([int(r["request"], 16) for r in records[8:]], list(range(100, 108)))
+        self.assertEqual([r["objects"] for r in records[8:]], [r["objects"] for r in records[:8]])
 
     def test_rsa_runs_in_a_batch_beside_quick_operations(self):
         user = self.user
