@@ -282,9 +282,9 @@ enum cli_exit cli_approval_list(void)
 
 enum cli_exit cli_approval_show(void)
 {
-    const char *help = "The server writes the description" KM_REMEDY
-                       "a policy change is shown as a diff. Labels and lines that begin with \"the "
-                       "requester states\" are not verified.";
+    const char *help =
+        "The server writes the description; a policy change is shown as a diff. "
+        "Labels and lines that begin with \"the requester states\" are not verified.";
     uint64_t id = 0;
 
     KM_TRY(parse_id(help, "5f0c2a91d3e8b746", &id));

@@ -130,8 +130,8 @@ static int init(struct work *w)
     if (km_hsm_list_keysets(&w->conf.hsm.conf, &held, &w->error))
         return failed_with(&w->error);
     if (!is_admitted(w, &held))
-        return failed("%s (the cluster has key sets" KM_REMEDY
-                      "if all HSMs and spares are lost, see keymoot hsm reset)",
+        return failed("%s (the cluster has key sets)" KM_REMEDY
+                      "if all HSMs and spares are lost, see keymoot hsm reset",
                       KM_ERROR_TEXT(&w->error));
 
     if (km_hsm_init(&w->conf.hsm.conf, &existing, &w->error))

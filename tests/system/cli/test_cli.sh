@@ -28,7 +28,10 @@ expect() {
     grep -qF -- "$text" "$output" || fail_with_log "$output" "keymoot $* did not print: $text"
 }
 
-fits_a_terminal() { [ "$(wc -L <"$output")" -le 80 ] || fail "the help of $1 is too wide"; }
+fits_a_terminal() {
+    [ "$(wc -L <"$output")" -le 80 ] || fail "the help of $1 is too wide"
+    ! grep -q '[[:cntrl:]]' "$output" || fail "the help of $1 has a control character"
+}
 
 # new_key FILE OPTION...: runs `openssl req` with a new P-256 key, which it writes to FILE.
 new_key() {
