@@ -101,16 +101,22 @@ static bool is_wanted(struct search *search, const Kmw__AuditFilter *names, cons
     return search->accepts_namesakes;
 }
 
+static void add_cka_id(struct search *search, const char *hex)
+{
+    char name[sizeof(KM_AUDIT_TAG_CKA_ID) + HEX_SIZE];
+
+    snprintf(name, sizeof(name), KM_AUDIT_TAG_CKA_ID "%s", hex);
+    add(search->names, name);
+}
+
 /* Once a certificate is destroyed, only its CKA_ID leads from its label to its key. */
 static void follow_certificate(struct search *search, const json_t *attributes)
 {
     const char *id = km_json_text(attributes, "CKA_ID");
-    char name[sizeof(KM_AUDIT_TAG_CKA_ID) + HEX_SIZE];
 
-    snprintf(name, sizeof(name), KM_AUDIT_TAG_CKA_ID "%s", id);
     if (km_audit_field_number(attributes, "CKA_CLASS") == CKO_CERTIFICATE &&
         strlen(id) >= 2 * KEY_NAME_ID_LEN_MIN)
-        add(search->names, name);
+        add_cka_id(search, id);
 }
 
 static void add_recorded(struct search *search, const json_t *record, const json_t *object)
@@ -279,14 +285,6 @@ static void add_all_versions(struct search *search)
 }
 
 /* --- the name --- */
-
-static void add_cka_id(struct search *search, const char *hex)
-{
-    char name[sizeof(KM_AUDIT_TAG_CKA_ID) + HEX_SIZE];
-
-    snprintf(name, sizeof(name), KM_AUDIT_TAG_CKA_ID "%s", hex);
-    add(search->names, name);
-}
 
 static void add_names(struct search *search)
 {
