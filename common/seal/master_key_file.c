@@ -49,7 +49,7 @@ enum km_err km_master_key_write(const char *path, const struct km_secret *key,
 
     if (km_secret_new(&random, KM_MASTER_KEY_LEN) != KM_OK ||
         km_secret_new(&text, KM_HEX_SIZE(KM_MASTER_KEY_LEN)) != KM_OK)
-        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+        return km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY);
     if (!key && RAND_priv_bytes(random.data, KM_MASTER_KEY_LEN) != 1)
         return km_fail(error, KM_ERR_CRYPTO, "OpenSSL's random number generator failed");
 
@@ -138,7 +138,7 @@ static enum km_err begin_edit(struct km_file_edit *edit, const char *path, struc
     }
 
     km_wipe(data, len);
-    return has_memory ? KM_OK : km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+    return has_memory ? KM_OK : km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY);
 }
 
 /* Rewrites the file under `storage`, unless it has that key. Either way, `check` must accept it. */
@@ -301,7 +301,7 @@ static bool next_has_copy(char *const sources[KM_KEY_FILES], uint8_t ret_check[K
 static enum km_err offer(struct km_secret *ret, struct km_error *error)
 {
     if (km_secret_new(ret, KM_ENVELOPE_KEY_LEN) != KM_OK)
-        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+        return km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY);
 
     EVP_PKEY_free(offered_pair);
     offered_pair = km_key_envelope_new_pair(ret->data);
@@ -318,7 +318,7 @@ static enum km_err generate(const struct km_secret *current, ProtobufCBinaryData
 
     if (km_secret_new(ret, n * sizeof(struct km_key_envelope)) != KM_OK ||
         km_secret_new(&key, KM_MASTER_KEY_LEN) != KM_OK)
-        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+        return km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY);
 
     enum km_err err = RAND_priv_bytes(key.data, KM_MASTER_KEY_LEN) == 1 ? KM_OK : KM_ERR_CRYPTO;
     for (size_t i = 0; i < n && !err; i++)

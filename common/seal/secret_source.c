@@ -48,7 +48,7 @@ static enum km_err allocate(const char *path, size_t len, struct km_secret *ret,
 {
     enum km_err err = km_secret_new(ret, len);
 
-    return err ? km_fail(error, err, "%s: " KM_NO_LOCKED_MEMORY, path) : KM_OK;
+    return err ? km_fail(error, err, "%s: " KM_SECRET_NO_MEMORY, path) : KM_OK;
 }
 
 /* Reads the start of a file that has none of the `forbidden` permission bits. */

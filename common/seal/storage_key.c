@@ -250,7 +250,7 @@ static enum km_err ask_hardware(enum km_protection protection, char *verb, const
         "systemd-creds", "--with-key=tpm2", CREDENTIAL_NAME, CREDENTIAL_PCRS, verb, "-", "-", NULL};
 
     if (km_secret_new(ret, KM_STORAGE_ENCRYPTED_MAX) != KM_OK)
-        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+        return km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY);
     if (protection == KM_PROTECTION_HSM)
         return run_filter(admin_path, hsm, input, len, ret, error);
     if (geteuid() != 0)
@@ -271,7 +271,7 @@ static enum km_err run_check(char **arguments, struct km_error *error)
     KM_CLEANUP(km_secret_free) struct km_secret output = KM_SECRET_EMPTY;
 
     if (km_secret_new(&output, sizeof("ok\n")) != KM_OK)
-        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+        return km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY);
 
     return run_filter(admin_path, arguments, NULL, 0, &output, error);
 }
@@ -355,7 +355,7 @@ static enum km_err generate_and_test(struct km_storage_key *key, struct km_error
 
     if (km_secret_new(&value, KM_STORAGE_KEY_LEN) != KM_OK ||
         RAND_priv_bytes(value.data, KM_STORAGE_KEY_LEN) != 1)
-        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+        return km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY);
 
     KM_TRY(ask_hardware(key->protection, "encrypt", value.data, value.len, &encrypted, error));
     key->len = encrypted.len;
@@ -486,7 +486,7 @@ enum km_err km_storage_unseal(const char *path, struct km_secret *content, struc
             "put a copy of this server's file back, or write it anew (docs/guides/hsm-upkeep.md)",
             path);
     if (err)
-        return km_fail(error, KM_ERR_NOMEM, "%s: " KM_NO_LOCKED_MEMORY, path);
+        return km_fail(error, KM_ERR_NOMEM, "%s: " KM_SECRET_NO_MEMORY, path);
 
     km_secret_free(content);
     *content = km_secret_take(&plain);
@@ -506,7 +506,7 @@ enum km_err km_storage_seal(const struct km_storage_key *key, struct km_secret *
 
     KM_TRY(km_storage_key_get(key, &value, error));
     if (km_secret_new(&file, header_len(key) + KM_SEAL_OVERHEAD + content->len) != KM_OK)
-        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+        return km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY);
 
     const ProtobufCBinaryData header = km_bytes(file.data, header_len(key));
     uint8_t *at = (uint8_t *)stpcpy((char *)file.data, protections[key->protection].first_line);

@@ -32,7 +32,6 @@
  * other modes say how that back end stores keys (km_hsm_quirks). */
 #define KM_HSM_MASTER_KEY_MODE "master-key"
 
-#define KM_NO_LOCKED_MEMORY "cannot allocate locked memory" KM_REMEDY "raise the memlock limit"
 #define KM_LOST_TPM_ADVICE \
     "restart no server; repair the TPM or see \"Lost hardware\" in docs/reference/master-key.md"
 #define KM_LOST_TLS_KEY_ADVICE                                       \

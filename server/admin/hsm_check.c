@@ -320,7 +320,7 @@ static enum km_err test_storage_key(const struct km_hsm_conf *conf, struct km_er
     KM_CLEANUP(km_secret_free) struct km_secret encrypted = KM_SECRET_EMPTY;
     KM_CLEANUP(km_secret_free) struct km_secret decrypted = KM_SECRET_EMPTY;
 
-    km_error_set(error, KM_NO_LOCKED_MEMORY);
+    km_error_set(error, KM_SECRET_NO_MEMORY);
     KM_TRY(km_secret_new(&plain, KM_STORAGE_KEY_LEN));
     KM_TRY(km_secret_new(&encrypted, KM_STORAGE_ENCRYPTED_MAX));
     KM_TRY(km_secret_new(&decrypted, KM_STORAGE_ENCRYPTED_MAX));

@@ -186,7 +186,7 @@ static enum km_err filter(const struct km_server_conf *conf, bool decrypts, stru
     KM_TRY(enter_service_user(conf, error));
     if (km_secret_new(&input, KM_STORAGE_ENCRYPTED_MAX) != KM_OK ||
         km_secret_new(&output, KM_STORAGE_ENCRYPTED_MAX) != KM_OK)
-        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+        return km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY);
 
     ssize_t len = km_file_read_all(STDIN_FILENO, input.data, input.len);
     if (len < KM_STORAGE_KEY_LEN)

@@ -119,7 +119,7 @@ static enum km_err call_about_key(Kmh__MonitorCall__Op op, unsigned number,
     if (err)
         km_error_assign(error, reply->reason, reply->remedy);
     else if (ret && km_secret_new_from(ret, reply->data.data, reply->data.len) != KM_OK)
-        err = km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+        err = km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY);
 
     km_wipe(reply->data.data, reply->data.len);
     kmh__monitor_reply__free_unpacked(reply, NULL);
