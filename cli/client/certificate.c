@@ -728,7 +728,7 @@ static enum cli_exit destroy_object(struct login *login, const Kmw__KeyInfo *obj
     if (code == CLI_OK || error.rv == CKR_OBJECT_HANDLE_INVALID)
         return CLI_OK;
 
-    (void)KM_LOG_REASON(code, &error);
+    km_result_log_error(&error);
     return KM_LOG_FAILURE(code, "the new chain is stored, but an old certificate remains" KM_REMEDY
                                 "repeat the command as a client that may destroy it, or leave it "
                                 "behind with `keymoot key csr --new-version`");

@@ -234,6 +234,12 @@ void km_result_set_error(const char *message, const char *remedy,
     require(first_error != NULL);
 }
 
+void km_result_log_error(const struct km_error *error)
+{
+    km_result_set_error(KM_ERROR_TEXT(error), km_error_remedy(error), &error->request);
+    km_log(KM_LOG_ERROR, "%s", KM_ERROR_TEXT(error));
+}
+
 bool km_result_close(int exit_status, const char *error_code)
 {
     FILE *out = km_result_stream();

@@ -59,10 +59,11 @@ void km_result_set_precision(size_t flag);
 void km_result_set_error(const char *message, const char *remedy,
                          const struct km_failed_request *request);
 
-/* As KM_LOG_FAILURE with the text of `error`, whose remedy goes into the result. */
-#define KM_LOG_REASON(result, error)                                                       \
-    (km_result_set_error(KM_ERROR_TEXT(error), km_error_remedy(error), &(error)->request), \
-     KM_LOG_FAILURE(result, "%s", KM_ERROR_TEXT(error)))
+/* Logs `error`, and records it with km_result_set_error. */
+void km_result_log_error(const struct km_error *error);
+
+/* As km_result_log_error, and evaluates to `result`. */
+#define KM_LOG_REASON(result, error) (km_result_log_error(error), (result))
 
 /* Prints the result unless it is empty, and ignores later fields. Unless `error_code` is NULL, the
  * result gets the object "error", with that code and the recorded error. Also without

@@ -45,7 +45,7 @@ static int init(const struct km_server_conf *conf, bool is_join)
 
     enum km_err err = create_data_dir(conf, is_join, &is_repeat, &error);
     if (err) {
-        (void)KM_LOG_REASON(EXIT_FAILURE, &error);
+        km_result_log_error(&error);
         return err == KM_ERR_CONF ? EX_CONFIG : EXIT_FAILURE;
     }
 

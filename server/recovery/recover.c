@@ -349,7 +349,7 @@ enum km_err km_recover(const struct km_server_conf *conf, const struct km_offlin
 
     enum km_err err = km_data_dir_open(conf, &recovery.dir);
     if (err)
-        (void)KM_LOG_REASON(EXIT_FAILURE, &recovery.dir.error);
+        km_result_log_error(&recovery.dir.error);
     else
         err = run(&recovery);
 

@@ -28,7 +28,7 @@ static enum km_err write_log(struct km_restore_job *job, struct km_data_dir *dir
 
     enum km_err err = km_data_dir_create(dir, &log);
     if (err)
-        (void)KM_LOG_REASON(EXIT_FAILURE, &dir->error);
+        km_result_log_error(&dir->error);
     return err;
 }
 

@@ -486,7 +486,7 @@ enum km_err km_restore_write_master_key(struct km_restore_job *job)
         err = km_master_key_write(path, &key, &job->storage, KM_FILE_CREATE, &error);
 
     if (err)
-        (void)KM_LOG_REASON(EXIT_FAILURE, &error);
+        km_result_log_error(&error);
     return err;
 }
 
