@@ -121,10 +121,10 @@ enum cli_exit cli_token_create(void)
 
 enum cli_exit cli_token_set(void)
 {
+    const char *label = NULL;
     const char *consistency = NULL;
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &cli_options.token, "LABEL", .alias = "token", .help = "token label",
-         .is_required = true},
+        {NULL, KM_OPT_TEXT, &label, "LABEL", .help = "token label", .is_required = true},
         {"consistency", KM_OPT_TEXT, &consistency, "MODE",
          .help = "lease: a server uses keys while its lease is valid; strict: a quorum confirms "
                  "each use",
@@ -144,14 +144,14 @@ enum cli_exit cli_token_set(void)
         return KM_LOG_FAILURE(CLI_USAGE, "--consistency takes lease or strict, not '%s'",
                               consistency);
 
-    const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), cli_options.token);
-    km_result_set("token=%s consistency=%s changed=%d", cli_options.token, consistency,
+    const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), label);
+    km_result_set("token=%s consistency=%s changed=%d", label, consistency,
                   token->is_strict != set.is_strict);
 
     /* Ask for no approval if nothing changes. The servers tell other roles why they may not. */
     if (token->is_strict != set.is_strict || !cluster_has_role(cluster_connect(), KM_ROLE_OFFICER))
         cluster_change_or_exit(token, &set.base);
-    printf("token %s has the consistency mode %s\n", cli_options.token, consistency);
+    printf("token %s has the consistency mode %s\n", label, consistency);
 
     return CLI_OK;
 }

@@ -322,7 +322,7 @@ def add_part(cluster, part):
     in_hsm = f"{part}-hsm"
     cluster.new_token(in_hsm).generate_aes(LABEL=b"aes")
     cluster.run_as_owner(in_hsm, "key", "create", "ec-p256", "--algorithm", "ec-p256")
-    cluster.run_as("officer/officer", "token", "set", "--token", in_hsm, "--consistency", "strict")
+    cluster.run_as("officer/officer", "token", "set", in_hsm, "--consistency", "strict")
 
     stranger = cluster.connect("client/other", user.token)
     stranger.try_pin(USER_PIN + b"?")
