@@ -87,8 +87,6 @@ common_libkmtools_la_SOURCES = \
 	common/config/offline.h \
 	common/config/service_user.c \
 	common/config/service_user.h \
-	common/crypto/algorithms.c \
-	common/crypto/algorithms.h \
 	common/crypto/invitation.c \
 	common/crypto/invitation.h \
 	common/crypto/issuer.c \
@@ -240,12 +238,16 @@ common_libkmcommon_la_SOURCES = \
 	common/client/resolver.h \
 	common/client/token_file.c \
 	common/client/token_file.h \
+	common/crypto/algorithms.c \
+	common/crypto/algorithms.h \
 	common/crypto/cert.c \
 	common/crypto/cert.h \
 	common/crypto/curve_template.c \
 	common/crypto/curve_template.h \
 	common/crypto/ecdsa.c \
 	common/crypto/ecdsa.h \
+	common/crypto/mac.c \
+	common/crypto/mac.h \
 	common/crypto/mech_param.c \
 	common/crypto/mech_param.h \
 	common/crypto/pubkey.c \

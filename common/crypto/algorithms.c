@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Fetches the OpenSSL algorithms that the back ends use. They are constant after opening and may be
- * used on any thread.
+ * Fetches the OpenSSL algorithms that the back ends and the module use. They are constant after
+ * opening and may be used on any thread.
  */
 #include "common/crypto/algorithms.h"
 
@@ -45,15 +45,20 @@ static EVP_MAC_CTX *new_mac_template(EVP_MAC *mac, const char *param, const char
 
 enum km_err km_algorithms_open(struct km_algorithms *crypto)
 {
+    return km_algorithms_open_in(NULL, crypto);
+}
+
+enum km_err km_algorithms_open_in(OSSL_LIB_CTX *libctx, struct km_algorithms *crypto)
+{
     static const char *const cbc[KM_AES_SIZES] = {"AES-128-CBC", "AES-192-CBC", "AES-256-CBC"};
     static const size_t key_lens[KM_AES_SIZES] = {16, 24, 32};
-    EVP_MAC *cmac = EVP_MAC_fetch(NULL, "CMAC", NULL);
-    EVP_MAC *mac = EVP_MAC_fetch(NULL, "HMAC", NULL);
+    EVP_MAC *cmac = EVP_MAC_fetch(libctx, "CMAC", NULL);
+    EVP_MAC *mac = EVP_MAC_fetch(libctx, "HMAC", NULL);
     bool is_complete = mac != NULL;
 
     memset(crypto, 0, sizeof(*crypto));
-    crypto->hkdf = EVP_KDF_fetch(NULL, "HKDF", NULL);
-    is_complete = is_complete && crypto->hkdf && km_symmetric_open(NULL, &crypto->symmetric);
+    crypto->hkdf = EVP_KDF_fetch(libctx, "HKDF", NULL);
+    is_complete = is_complete && crypto->hkdf && km_symmetric_open(libctx, &crypto->symmetric);
 
     for (int size = 0; size < KM_AES_SIZES && is_complete; size++) {
         crypto->cmac[size] =
@@ -62,7 +67,7 @@ enum km_err km_algorithms_open(struct km_algorithms *crypto)
     }
 
     for (int i = 0; i < KM_HASHES && mac; i++) {
-        crypto->md[i] = EVP_MD_fetch(NULL, km_hashes[i].md, NULL);
+        crypto->md[i] = EVP_MD_fetch(libctx, km_hashes[i].md, NULL);
         crypto->hmac[i] =
             new_mac_template(mac, OSSL_MAC_PARAM_DIGEST, km_hashes[i].md, 1 /* key_len */);
         is_complete = is_complete && crypto->md[i] && crypto->hmac[i];

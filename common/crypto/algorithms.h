@@ -24,6 +24,9 @@ struct km_algorithms {
 /* Fetches all algorithms from the default library context. Errors: KM_ERR_CRYPTO. */
 enum km_err km_algorithms_open(struct km_algorithms *crypto) KM_CHECKED;
 
+/* The same from `libctx`. */
+enum km_err km_algorithms_open_in(OSSL_LIB_CTX *libctx, struct km_algorithms *crypto) KM_CHECKED;
+
 /* Releases the algorithms. `crypto` may be zeroed or partly opened. */
 void km_algorithms_close(struct km_algorithms *crypto);
 
