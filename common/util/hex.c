@@ -4,6 +4,9 @@
  */
 #include "common/util/hex.h"
 
+#include <string.h>
+#include <sys/param.h>
+
 /* One more than the value of each digit. Verifying an audit log decodes two hashes for each record,
  * and a call to OpenSSL for each digit would take as long as the rest of the parsing. */
 static const int8_t values[256] = {
@@ -14,16 +17,17 @@ static const int8_t values[256] = {
 
 char *km_hex_encode(const void *data, size_t len, char *ret, size_t size)
 {
-    static const char digits[] = "0123456789abcdef";
+#define ROW(d) \
+    d "0" d "1" d "2" d "3" d "4" d "5" d "6" d "7" d "8" d "9" d "a" d "b" d "c" d "d" d "e" d "f"
+    static const char pairs[] = ROW("0") ROW("1") ROW("2") ROW("3") ROW("4") ROW("5") ROW("6")
+        ROW("7") ROW("8") ROW("9") ROW("a") ROW("b") ROW("c") ROW("d") ROW("e") ROW("f");
     const uint8_t *bytes = data;
-    char *out = ret;
+    size_t n = MIN(len, (size - 1) / 2);
 
-    for (size_t i = 0; i < len && KM_HEX_SIZE(i + 1) <= size; i++) {
-        *out++ = digits[bytes[i] >> 4];
-        *out++ = digits[bytes[i] & 15];
-    }
+    for (size_t i = 0; i < n; i++)
+        memcpy(ret + 2 * i, pairs + 2 * bytes[i], 2);
 
-    *out = '\0';
+    ret[2 * n] = '\0';
     return ret;
 }
 
