@@ -14,7 +14,6 @@
 
 #include <assert.h>
 #include <inttypes.h>
-#include <stdio.h>
 #include <string.h>
 
 #define HASH_HEX_LEN (2 * KM_AUDIT_HASH_LEN)
@@ -27,15 +26,18 @@ struct cursor {
     const char *end;
 };
 
-static bool take_text(struct cursor *cursor, const char *text)
+static inline bool take_bytes(struct cursor *cursor, const char *bytes, size_t len)
 {
-    size_t len = strlen(text);
-
-    if ((size_t)(cursor->end - cursor->at) < len || memcmp(cursor->at, text, len) != 0)
+    if ((size_t)(cursor->end - cursor->at) < len || memcmp(cursor->at, bytes, len) != 0)
         return false;
 
     cursor->at += len;
     return true;
+}
+
+static inline bool take_text(struct cursor *cursor, const char *text)
+{
+    return take_bytes(cursor, text, strlen(text));
 }
 
 /* Accepts only the form that printf gives, so that a shortened line expands to the same bytes. */
@@ -57,7 +59,8 @@ static bool take_hash(struct cursor *cursor, uint8_t ret[KM_AUDIT_HASH_LEN])
 
     return cursor->end - cursor->at >= HASH_HEX_LEN &&
            km_hex_decode(cursor->at, ret, KM_AUDIT_HASH_LEN) &&
-           take_text(cursor, km_hex_encode(ret, KM_AUDIT_HASH_LEN, hex, sizeof(hex)));
+           take_bytes(cursor, km_hex_encode(ret, KM_AUDIT_HASH_LEN, hex, sizeof(hex)),
+                      HASH_HEX_LEN);
 }
 
 static bool take_sequence(struct cursor *cursor, uint64_t *ret)
@@ -79,22 +82,33 @@ static struct cursor body_of(const char *line, size_t len)
                            line + len - TRAILER_LEN};
 }
 
+char *km_audit_put_number(char *to, uint64_t value)
+{
+    char digits[KM_AUDIT_NUMBER_MAX];
+    size_t at = sizeof(digits);
+
+    do
+        digits[--at] = (char)('0' + value % 10);
+    while ((value /= 10) != 0);
+    return mempcpy(to, digits + at, sizeof(digits) - at);
+}
+
+static char *put_hash(char *to, const uint8_t hash[KM_AUDIT_HASH_LEN])
+{
+    return km_hex_encode(hash, KM_AUDIT_HASH_LEN, to, HASH_HEX_LEN + 1) + HASH_HEX_LEN;
+}
+
 size_t km_audit_line_make(struct km_audit_chain *chain, const char *body, size_t body_len,
                           char *line)
 {
-    char hex[HASH_HEX_LEN + 1];
-
     assert(body_len <= KM_AUDIT_BODY_MAX);
-    chain->sequence++;
-    km_hex_encode(chain->hash, sizeof(chain->hash), hex, sizeof(hex));
 
-    char *end = line + sprintf(line, "{\"seq\":%" PRIu64, chain->sequence);
-    end = stpcpy(stpcpy(stpcpy(end, ",\"prev\":\""), hex), "\",");
+    char *end = km_audit_put_number(stpcpy(line, "{\"seq\":"), ++chain->sequence);
+    end = stpcpy(put_hash(stpcpy(end, ",\"prev\":\""), chain->hash), "\",");
     end = mempcpy(end, body, body_len);
 
     km_sha256(line, (size_t)(end - line), chain->hash);
-    km_hex_encode(chain->hash, sizeof(chain->hash), hex, sizeof(hex));
-    end = stpcpy(stpcpy(stpcpy(end, ",\"hash\":\""), hex), "\"}\n");
+    end = stpcpy(put_hash(stpcpy(end, ",\"hash\":\""), chain->hash), "\"}\n");
     return (size_t)(end - line);
 }
 
@@ -150,6 +164,23 @@ uint64_t km_audit_line_sequence(const char *line, size_t len)
     uint64_t sequence;
 
     return take_sequence(&cursor, &sequence) ? sequence : 0;
+}
+
+bool km_audit_line_follows(const char *line, size_t len, const char *before, size_t before_len)
+{
+    uint64_t sequence;
+
+    if (len < TRAILER_LEN || before_len < TRAILER_LEN)
+        return false;
+
+    struct cursor front = {line, line + len - TRAILER_LEN};
+    struct cursor back = {front.end, line + len};
+    const char *hash = before + before_len - strlen("\"}\n") - HASH_HEX_LEN;
+
+    return take_sequence(&front, &sequence) &&
+           sequence == km_audit_line_sequence(before, before_len) + 1 &&
+           take_text(&front, "\"prev\":\"") && take_bytes(&front, hash, HASH_HEX_LEN) &&
+           take_text(&front, "\",") && take_text(&back, ",\"hash\":\"") && line[len - 1] == '\n';
 }
 
 size_t km_audit_line_shorten(char *line, size_t len)

@@ -16,6 +16,7 @@
 
 #define KM_AUDIT_HASH_LEN 32
 #define KM_AUDIT_REQUEST_LEN 16       /* hexadecimal digits of a request's id */
+#define KM_AUDIT_NUMBER_MAX 20        /* decimal digits of a number */
 #define KM_AUDIT_LINE_MAX (64 * 1024) /* bytes, including the newline */
 #define KM_AUDIT_VALUE_MAX 128        /* longer attribute values are truncated */
 #define KM_AUDIT_COPIES_MAX 64        /* of other servers' logs, on one server */
@@ -52,6 +53,10 @@ enum km_err km_audit_line_parse(const char *line, size_t len, struct km_audit_li
 enum km_err km_audit_line_check(const char *line, size_t len, struct km_audit_chain *chain,
                                 struct km_error *error) KM_CHECKED;
 
+/* Writes `value` in decimal, without a NUL, and returns the end of its digits. printf would take
+ * several times as long. */
+char *km_audit_put_number(char *to, uint64_t value);
+
 /* Writes the next record of `chain`, with the JSON members in `body`, to `line`
  * (KM_AUDIT_LINE_MAX bytes) and advances `chain`. Returns the length, including the newline. */
 size_t km_audit_line_make(struct km_audit_chain *chain, const char *body, size_t body_len,
@@ -60,7 +65,12 @@ size_t km_audit_line_make(struct km_audit_chain *chain, const char *body, size_t
 /* Returns the sequence number with which a line begins, or 0. Verifies nothing else. */
 uint64_t km_audit_line_sequence(const char *line, size_t len);
 
-/* Removes `prev` and `hash` from a line that km_audit_line_parse accepts; returns its length. */
+/* True if `line` has the form of a record, with the number after that of the line `before`, and its
+ * `hash` as `prev`. Neither hash is verified. */
+bool km_audit_line_follows(const char *line, size_t len, const char *before, size_t before_len);
+
+/* Removes `prev` and `hash` from a line that km_audit_line_parse or km_audit_line_follows accepts.
+ * Returns its length. */
 size_t km_audit_line_shorten(char *line, size_t len);
 
 /* If `line` is a shortened line that follows `chain`, writes its full form to `ret`

@@ -33,6 +33,7 @@ struct km_audit_record {
     /* What km_audit_line_parse would give, if the reader has computed the line's hash anyway.
      * Otherwise NULL. Borrowed like `line`. */
     const struct km_audit_link *link;
+    bool is_shortened; /* it is stored without its hashes */
 };
 
 struct km_audit_reader;

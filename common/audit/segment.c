@@ -25,7 +25,7 @@
 
 struct km_segment_reader {
     char path[PATH_MAX];
-    int fd;
+    int fd;       /* -1: all of the segment is in `input` */
     off_t offset; /* of the next read */
 
     char text[BUFFER_LEN];
@@ -133,11 +133,29 @@ static void seek_before(struct km_segment_reader *reader, uint64_t from)
     }
 }
 
+static struct km_segment_reader *new_reader(void)
+{
+    struct km_segment_reader *reader = calloc(1, sizeof(*reader));
+
+    if (reader)
+        reader->fd = -1;
+    return reader;
+}
+
+/* Returns false if memory runs out. */
+static bool begin_decompression(struct km_segment_reader *reader)
+{
+    reader->zstd = ZSTD_createDCtx();
+    if (reader->zstd)
+        ZSTD_DCtx_setParameter(reader->zstd, ZSTD_d_windowLogMax, WINDOW_LOG_MAX);
+    return reader->zstd != NULL;
+}
+
 enum km_err km_segment_open(const char *dir, uint64_t first, uint64_t from,
                             struct km_segment_reader **ret, struct km_error *error)
 {
     const int flags = O_RDONLY | O_CLOEXEC | O_NONBLOCK;
-    KM_CLEANUP(km_segment_closep) struct km_segment_reader *reader = calloc(1, sizeof(*reader));
+    KM_CLEANUP(km_segment_closep) struct km_segment_reader *reader = new_reader();
 
     if (!reader)
         return km_fail(error, KM_ERR_NOMEM, "cannot read %s: out of memory", dir);
@@ -151,15 +169,27 @@ enum km_err km_segment_open(const char *dir, uint64_t first, uint64_t from,
     if (reader->fd < 0)
         return km_fail(error, errno == ENOENT ? KM_ERR_NOT_FOUND : KM_ERR_IO, "cannot open %s: %s",
                        reader->path, strerror(errno));
-    if (is_compressed && !(reader->zstd = ZSTD_createDCtx()))
+    if (is_compressed && !begin_decompression(reader))
         return km_fail(error, KM_ERR_NOMEM, "cannot read %s: out of memory", dir);
 
     reader->first_expanded = from - from % KM_SEGMENT_FULL_LINE_PERIOD;
-    if (is_compressed)
-        ZSTD_DCtx_setParameter(reader->zstd, ZSTD_d_windowLogMax, WINDOW_LOG_MAX);
-    else if (from > first)
+    if (!is_compressed && from > first)
         seek_before(reader, from);
 
+    *ret = KM_TAKE(reader);
+    return KM_OK;
+}
+
+enum km_err km_segment_open_packed(const void *data, size_t len, struct km_segment_reader **ret,
+                                   struct km_error *error)
+{
+    KM_CLEANUP(km_segment_closep) struct km_segment_reader *reader = new_reader();
+
+    if (!reader || !begin_decompression(reader))
+        return km_fail(error, KM_ERR_NOMEM, "cannot read the segment: out of memory");
+
+    strcpy(reader->path, "the segment");
+    reader->input = (ZSTD_inBuffer){data, len, 0};
     *ret = KM_TAKE(reader);
     return KM_OK;
 }
@@ -179,7 +209,7 @@ void km_segment_close(struct km_segment_reader *reader)
 static ssize_t read_file(struct km_segment_reader *reader, char *to, size_t len,
                          struct km_error *error)
 {
-    ssize_t n = pread(reader->fd, to, len, reader->offset);
+    ssize_t n = reader->fd >= 0 ? pread(reader->fd, to, len, reader->offset) : 0;
 
     if (n < 0)
         km_error_set(error, "cannot read %s: %s", reader->path, strerror(errno));
@@ -280,10 +310,11 @@ enum km_err km_segment_next(struct km_segment_reader *reader, bool is_closed,
         len = km_audit_line_expand(stored, stored_len, &reader->chain, reader->line);
 
     link->self = reader->chain;
-    bool has_link = len > 0 && km_audit_line_read_stamp(reader->line, len, link);
+    bool is_shortened = len > 0;
+    bool has_link = is_shortened && km_audit_line_read_stamp(reader->line, len, link);
 
     /* Return any other line as it is stored. A full record gives the hash for the next lines. */
-    if (len == 0) {
+    if (!is_shortened) {
         len = stored_len;
         memcpy(reader->line, stored, len);
         has_link = is_expanded && km_audit_line_parse(stored, len, link, NULL) == KM_OK;
@@ -292,7 +323,8 @@ enum km_err km_segment_next(struct km_segment_reader *reader, bool is_closed,
     }
 
     reader->line[len] = '\0';
-    *ret = (struct km_audit_record){reader->line, len, sequence, has_link ? link : NULL};
+    *ret =
+        (struct km_audit_record){reader->line, len, sequence, has_link ? link : NULL, is_shortened};
     return KM_OK;
 }
 

@@ -37,6 +37,10 @@ struct km_segment_reader;
 enum km_err km_segment_open(const char *dir, uint64_t first, uint64_t from,
                             struct km_segment_reader **ret, struct km_error *error) KM_CHECKED;
 
+/* Opens the content of a compressed segment, which is borrowed. Errors: KM_ERR_NOMEM. */
+enum km_err km_segment_open_packed(const void *data, size_t len, struct km_segment_reader **ret,
+                                   struct km_error *error) KM_CHECKED;
+
 /* Returns the next line. A last line without a newline is returned only if `is_closed`, because
  * otherwise it may still be completed. Errors: KM_ERR_NOT_FOUND at the end, KM_ERR_CORRUPT. */
 enum km_err km_segment_next(struct km_segment_reader *reader, bool is_closed,
@@ -50,6 +54,7 @@ KM_DEFINE_CLEANUP(km_segment_closep, struct km_segment_reader, km_segment_close)
 bool km_segment_first_link(const char *dir, uint64_t first, struct km_audit_link *ret);
 
 /* Durably creates the compressed file of a closed segment, with the same content and modification
- * time, and then removes the plain file. Errors: KM_ERR_NOT_FOUND, KM_ERR_CORRUPT, KM_ERR_IO,
- * KM_ERR_NOMEM. */
-enum km_err km_segment_compress(const char *dir, uint64_t first, struct km_error *error) KM_CHECKED;
+ * time, and then removes the plain file. `is_verified` says that the lines are known to match their
+ * hashes. Errors: KM_ERR_NOT_FOUND, KM_ERR_CORRUPT, KM_ERR_IO, KM_ERR_NOMEM. */
+enum km_err km_segment_compress(const char *dir, uint64_t first, bool is_verified,
+                                struct km_error *error) KM_CHECKED;

@@ -140,6 +140,30 @@ enum km_err km_audit_make_copy(struct km_audit *audit, uint64_t server, struct k
     return KM_OK;
 }
 
+static enum km_err check_server(const struct km_audit_copy *copy, const struct km_audit_link *link,
+                                struct km_error *error)
+{
+    if (link->server != copy->server)
+        return km_fail(error, KM_ERR_CORRUPT, "the record is of server %" PRIu64, link->server);
+    return KM_OK;
+}
+
+static enum km_err fail_to_continue(const struct km_audit_link *link, struct km_error *error)
+{
+    return km_fail(error, KM_ERR_CORRUPT, "record %" PRIu64 " does not continue the copy",
+                   link->self.sequence);
+}
+
+static void check_open_segment(const struct km_audit_copy *copy)
+{
+    struct km_error damage = {0};
+
+    if (!km_audit_log_check_open(copy->log, &damage))
+        log_damage(copy, &damage);
+}
+
+/* --- lines --- */
+
 /* Verifies one line, and advances `head` to it unless the copy has it already. */
 static enum km_err accept_line(const struct km_audit_copy *copy, const char *line, size_t len,
                                struct km_audit_chain *head, struct km_error *error)
@@ -147,9 +171,7 @@ static enum km_err accept_line(const struct km_audit_copy *copy, const char *lin
     struct km_audit_link link;
 
     KM_TRY(km_audit_line_parse(line, len, &link, error));
-
-    if (link.server != copy->server)
-        return km_fail(error, KM_ERR_CORRUPT, "the record is of server %" PRIu64, link.server);
+    KM_TRY(check_server(copy, &link, error));
 
     /* A batch may begin with records that the copy has already. */
     bool is_at_start = head->sequence == copy->head.sequence;
@@ -160,19 +182,16 @@ static enum km_err accept_line(const struct km_audit_copy *copy, const char *lin
     /* After a gap, such as dropped records, there is no hash to compare. */
     bool is_after_gap = link.previous.sequence > head->sequence;
     if (!is_after_gap && !km_audit_chain_equal(&link.previous, head))
-        return km_fail(error, KM_ERR_CORRUPT, "record %" PRIu64 " does not continue the copy",
-                       link.self.sequence);
+        return fail_to_continue(&link, error);
 
     *head = link.self;
     return KM_OK;
 }
 
-/* The caller holds the copy's lock. */
-static enum km_err append(struct km_audit_copy *copy, const char *lines, size_t len,
-                          struct km_error *error)
+static enum km_err append_lines(struct km_audit_copy *copy, const char *lines, size_t len,
+                                struct km_error *error)
 {
     struct km_audit_chain head = copy->head;
-    struct km_error damage = {0};
     enum km_err err = KM_OK;
     size_t start = 0; /* of the first new line */
     size_t end = 0;
@@ -192,8 +211,7 @@ static enum km_err append(struct km_audit_copy *copy, const char *lines, size_t 
     if (start == end)
         return err;
 
-    if (!km_audit_log_check_open(copy->log, &damage))
-        log_damage(copy, &damage);
+    check_open_segment(copy);
     if (!km_audit_log_append(copy->log, lines + start, end - start))
         return km_fail(error, KM_ERR_IO, "cannot write %s: %s", copy->log->dir, strerror(errno));
 
@@ -201,14 +219,75 @@ static enum km_err append(struct km_audit_copy *copy, const char *lines, size_t 
     return err;
 }
 
+/* --- packed segments --- */
+
+/* Verifies a record of a packed segment, and advances `head` to it. */
+static enum km_err accept_packed(const struct km_audit_copy *copy,
+                                 const struct km_audit_record *record, struct km_audit_chain *head,
+                                 struct km_error *error)
+{
+    /* A reader that begins within the segment depends on these hashes. */
+    bool lacks_hashes = record->is_shortened && record->sequence % KM_SEGMENT_FULL_LINE_PERIOD == 0;
+
+    if (!record->link || lacks_hashes)
+        return km_fail(error, KM_ERR_CORRUPT, "the record after %" PRIu64 " is invalid",
+                       head->sequence);
+
+    KM_TRY(check_server(copy, record->link, error));
+    if (!km_audit_chain_equal(&record->link->previous, head))
+        return fail_to_continue(record->link, error);
+
+    *head = record->link->self;
+    return KM_OK;
+}
+
+static enum km_err append_packed(struct km_audit_copy *copy, const char *data, size_t len,
+                                 struct km_error *error)
+{
+    KM_CLEANUP(km_segment_closep) struct km_segment_reader *reader = NULL;
+    struct km_audit_chain head = copy->head;
+    struct km_audit_record record = {0};
+    size_t text_bytes = 0;
+    enum km_err err;
+
+    KM_TRY(km_segment_open_packed(data, len, &reader, error));
+    while (!(err = km_segment_next(reader, true /* is_closed */, &record, error))) {
+        /* A request is repeated if its reply was lost. */
+        if (text_bytes == 0 && record.link && record.sequence <= head.sequence)
+            return KM_OK;
+
+        KM_TRY(accept_packed(copy, &record, &head, error));
+        text_bytes += record.len;
+        if (text_bytes > KM_PACKED_TEXT_MAX)
+            return km_fail(error, KM_ERR_CORRUPT, "the segment is too long");
+    }
+
+    if (err != KM_ERR_NOT_FOUND)
+        return err;
+    if (record.is_shortened)
+        return km_fail(error, KM_ERR_CORRUPT, "the last record of the segment lacks its hashes");
+    if (head.sequence - copy->head.sequence < KM_PACKED_RECORDS_MIN)
+        return km_fail(error, KM_ERR_CORRUPT, "the segment has too few records");
+
+    check_open_segment(copy);
+    KM_TRY(km_audit_log_append_packed(copy->log, copy->head.sequence + 1, data, len, error));
+
+    copy->head = head;
+    return KM_OK;
+}
+
+/* --- both --- */
+
 /* Tolerates two segments more, because the maintenance drops whole segments, and only later. */
 static bool is_over_limit(const struct km_audit_log *log)
 {
     return log->bytes > log->limit_bytes && log->bytes - log->limit_bytes > 2 * log->segment_bytes;
 }
 
-enum km_err km_audit_copy_append(struct km_audit *audit, uint64_t server, const char *lines,
-                                 size_t len, struct km_error *error)
+/* Calls `append` with the copy's lock held, if there is space. */
+static enum km_err extend_copy(struct km_audit *audit, uint64_t server,
+                               typeof(append_lines) *append, const char *data, size_t len,
+                               struct km_error *error)
 {
     enum km_err err = KM_OK;
 
@@ -231,9 +310,21 @@ enum km_err km_audit_copy_append(struct km_audit *audit, uint64_t server, const 
     if (is_over_limit(copy->log))
         err = km_fail(error, KM_ERR_BUSY, "the copy of the audit log is over its share of space");
     else
-        err = append(copy, lines, len, error);
+        err = append(copy, data, len, error);
     pthread_mutex_unlock(&copy->lock);
     return err;
+}
+
+enum km_err km_audit_copy_append(struct km_audit *audit, uint64_t server, const char *lines,
+                                 size_t len, struct km_error *error)
+{
+    return extend_copy(audit, server, append_lines, lines, len, error);
+}
+
+enum km_err km_audit_copy_append_packed(struct km_audit *audit, uint64_t server, const void *data,
+                                        size_t len, struct km_error *error)
+{
+    return extend_copy(audit, server, append_packed, data, len, error);
 }
 
 struct km_audit_chain km_audit_copy_head(struct km_audit *audit, uint64_t server)

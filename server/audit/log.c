@@ -290,6 +290,7 @@ static bool begin_segment(struct km_audit_log *log, uint64_t first)
         return false;
     }
 
+    last_segment(log)->is_verified = true;
     log->fd = fd;
     return true;
 }
@@ -353,6 +354,26 @@ bool km_audit_log_append(struct km_audit_log *log, const char *lines, size_t len
     return is_ok;
 }
 
+enum km_err km_audit_log_append_packed(struct km_audit_log *log, uint64_t first, const void *data,
+                                       size_t len, struct km_error *error)
+{
+    char path[PATH_MAX];
+
+    km_segment_path(log->dir, first, KM_SEGMENT_COMPRESSED, path);
+    pthread_mutex_lock(&log->lock);
+    close_file(log);
+    restore_directory(log);
+
+    enum km_err err = km_file_write(path, 0600, data, len, KM_FILE_CREATE, error);
+    if (!err && !add_segment(log, first))
+        err = km_fail(error, KM_ERR_NOMEM, "cannot write %s: out of memory", path);
+    if (err && err != KM_ERR_EXISTS)
+        unlink(path);
+
+    pthread_mutex_unlock(&log->lock);
+    return err;
+}
+
 void km_audit_log_close_segment(struct km_audit_log *log)
 {
     pthread_mutex_lock(&log->lock);
@@ -368,6 +389,7 @@ static void note_change(struct km_audit_log *log, struct km_segment *segment, ui
         return;
 
     log->is_touched = true;
+    segment->is_verified = false;
     measure(log, segment);
 }
 
@@ -400,6 +422,7 @@ static bool check_open(struct km_audit_log *log, struct km_error *error)
     }
 
     close_file(log);
+    segment->is_verified = false;
     measure(log, segment);
     return false;
 }
@@ -473,10 +496,13 @@ enum km_err km_audit_log_compress(struct km_audit_log *log, struct km_error *err
         i++;
 
     bool is_found = i < count_closed(log) && check_closed(log, i);
-    uint64_t first = is_found ? log->segments[i].first : 0;
+    struct km_segment plain = is_found ? log->segments[i] : (struct km_segment){0};
     pthread_mutex_unlock(&log->lock);
 
-    enum km_err err = is_found ? km_segment_compress(log->dir, first, error) : KM_ERR_NOT_FOUND;
+    if (!is_found)
+        return KM_ERR_NOT_FOUND;
+
+    enum km_err err = km_segment_compress(log->dir, plain.first, plain.is_verified, error);
     if (err)
         return err == KM_ERR_CORRUPT ? KM_ERR_IO : err;
 

@@ -19,6 +19,7 @@
 struct km_segment {
     uint64_t first;
     bool is_compressed;
+    bool is_verified; /* this process wrote all its lines, and no other has touched it */
     uint64_t bytes;
     uint64_t modified_ms; /* UTC */
     uint64_t stamp;       /* km_file_stamp */
@@ -57,8 +58,14 @@ enum km_err km_audit_log_open(const char *dir, bool is_copy, struct km_audit_log
 /* Closes and frees a log. Accepts NULL. */
 void km_audit_log_close(struct km_audit_log *log);
 
-/* Durably appends whole lines. Returns false with errno set, and then has appended nothing. */
+/* Durably appends whole, valid lines. Returns false with errno set, and then has appended nothing.
+ */
 bool km_audit_log_append(struct km_audit_log *log, const char *lines, size_t len);
+
+/* Durably appends a compressed segment that begins with the record `first`. Errors: KM_ERR_EXISTS,
+ * KM_ERR_IO, KM_ERR_NOMEM. */
+enum km_err km_audit_log_append_packed(struct km_audit_log *log, uint64_t first, const void *data,
+                                       size_t len, struct km_error *error) KM_CHECKED;
 
 /* Makes the next append begin a new segment. */
 void km_audit_log_close_segment(struct km_audit_log *log);

@@ -7,7 +7,8 @@
  * other members: the holders. They follow from the membership alone, so they stay the same across
  * restarts and outages. A copy only grows at its end, so a new holder must receive all old records
  * before any new one. With two holders, one of them usually stays current meanwhile. Each round
- * asks a holder where each copy ends, unless the cluster is idle.
+ * asks a holder where each copy ends, unless the cluster is idle. If it lacks many records, it gets
+ * them as compressed segments, and otherwise as lines.
  */
 #include "config.h"
 
@@ -36,6 +37,7 @@
 #define TIMEOUT_MS 2000
 
 #define HOLDERS 2
+#define PACKED_MAX 4        /* segments that a round keeps for its next holder */
 #define TURN_MS 400         /* after which a holder that is catching up yields to the next */
 #define RECHECK_MS 10000    /* after which an idle holder is asked whether it has lost records */
 #define WARN_AFTER_MS 10000 /* of failures; a new member is refused until all know it */
@@ -47,6 +49,7 @@ struct round {
     uint64_t head; /* the last record of this server to copy */
     struct km_members members;
     char lines[KM_AUDIT_PAGE_MAX];
+    struct km_packed_segment *packed[PACKED_MAX];
 
     /* The turn of one holder: */
     const struct km_member *member;
@@ -58,14 +61,10 @@ struct round {
 
 /* --- one holder --- */
 
-static bool send_lines(struct round *round, uint64_t server, char *lines, size_t len)
+static bool send_request(struct round *round, Kmw__AuditCopy *body)
 {
-    Kmw__AuditCopy body = KMW__AUDIT_COPY__INIT;
-    Kmw__Request request = km_request_of(&body.base);
+    Kmw__Request request = km_request_of(&body->base);
     KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
-
-    body.server = server;
-    body.lines = km_bytes(lines, len);
 
     enum km_err err = km_client_call(round->client, &request, true /* retryable */, &reply);
     bool is_done = !err && reply->result_case == KMW__REPLY__RESULT_AUDIT_COPY &&
@@ -80,6 +79,52 @@ static bool send_lines(struct round *round, uint64_t server, char *lines, size_t
     }
 
     return is_done;
+}
+
+static bool send_lines(struct round *round, uint64_t server, char *lines, size_t len)
+{
+    Kmw__AuditCopy body = KMW__AUDIT_COPY__INIT;
+
+    body.server = server;
+    body.lines = km_bytes(lines, len);
+    return send_request(round, &body);
+}
+
+/* Returns the records after round->copied, or NULL if memory runs out. The holders usually lack the
+ * same ones. */
+static struct km_packed_segment *pack_after(struct round *round, uint64_t server, uint64_t head)
+{
+    size_t i = 0;
+
+    for (; i < PACKED_MAX && round->packed[i]; i++)
+        if (round->packed[i]->server == server &&
+            km_audit_chain_equal(&round->packed[i]->after, &round->copied))
+            return round->packed[i];
+
+    struct km_packed_segment **slot = &round->packed[MIN(i, PACKED_MAX - 1)];
+    if (!*slot && !(*slot = malloc(sizeof(**slot))))
+        return NULL;
+
+    km_audit_pack(round->env->audit, server, round->copied, head, *slot);
+    return *slot;
+}
+
+/* Returns false if the next records must be sent as lines. That is also the case if the holder does
+ * not keep the segment: it ignores it if it is of an earlier release, and refuses all of it if one
+ * record is damaged. */
+static bool send_packed(struct round *round, uint64_t server, uint64_t head)
+{
+    Kmw__AuditCopy body = KMW__AUDIT_COPY__INIT;
+    uint64_t before = round->copied.sequence;
+    struct km_packed_segment *packed =
+        head - before >= KM_PACKED_RECORDS_MIN ? pack_after(round, server, head) : NULL;
+
+    if (!packed || packed->len == 0)
+        return false;
+
+    body.server = server;
+    body.segment = km_bytes(packed->data, packed->len);
+    return send_request(round, &body) && round->copied.sequence > before;
 }
 
 /* Reads the records after round->copied. If the log was rewritten, the first does not follow the
@@ -153,6 +198,10 @@ static enum result copy_log(struct round *round, uint64_t server, uint64_t head)
     if (server != round->env->server_id && round->copied.sequence < head &&
         has_expired(round, server, head))
         return RESULT_CURRENT;
+
+    while (round->copied.sequence < head && send_packed(round, server, head))
+        if (round->copied.sequence < head && km_now_ms() >= round->end_ms)
+            return RESULT_BEHIND;
 
     while (round->copied.sequence < head) {
         if (!read_after(round, server, head, &page))
@@ -309,19 +358,28 @@ static bool copy_to_holders(struct km_audit_upkeep *upkeep, struct round *round,
     return is_current;
 }
 
+static void round_free(struct round *round)
+{
+    for (size_t i = 0; i < PACKED_MAX; i++)
+        free(round->packed[i]);
+    free(round);
+}
+KM_DEFINE_CLEANUP(round_freep, struct round, round_free)
+
 /* Sends what the holders lack, up to the durable record `head` of this server's own log. Returns
  * false if one of them needs more rounds to catch up. Blocks, usually for less than a second. */
 static bool copy_round(struct km_audit_upkeep *upkeep, uint64_t head)
 {
     const struct km_job_env *env = upkeep->env;
 
-    KM_CLEANUP(km_freep)
+    KM_CLEANUP(round_freep)
     struct round *round = env->service->peer_checker ? malloc(sizeof(*round)) : NULL;
     if (!round)
         return true;
 
     km_replica_status(env->replica, &round->members.status, round->members.list,
                       KM_REPLICA_MEMBERS_MAX);
+    memset(round->packed, 0, sizeof(round->packed));
     round->env = env;
     round->head = head;
 

@@ -62,7 +62,7 @@ int fuzz_input(const uint8_t *data, size_t len)
     write_segment(KM_SEGMENT_PLAIN, data, len);
     size_t n_valid = read_segment();
 
-    assert(km_segment_compress(fuzz_directory(), 1, NULL) == KM_OK);
+    assert(km_segment_compress(fuzz_directory(), 1, false /* is_verified */, NULL) == KM_OK);
     assert(read_segment() >= n_valid);
 
     write_segment(KM_SEGMENT_COMPRESSED, data, len);

@@ -7,6 +7,7 @@
 #include "tests/unit/unit.h"
 #include "tests/unit/wait.h"
 
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
@@ -23,6 +24,7 @@
 #include <sys/resource.h>
 #include <sys/stat.h>
 #include <unistd.h>
+#include <zstd.h>
 
 #define KIB 1024
 #define DAMAGE UINT64_C(1000000000) /* the sequence number of the first damage record */
@@ -492,6 +494,20 @@ static void an_interrupted_compression_is_repeated(void **state)
     assert_intact(300);
 }
 
+static void compression_keeps_an_edited_record_invalid(void **state)
+{
+    (void)state;
+    open_log();
+    put(151);
+    overwrite(file, size_of(file) - 3 * strlen(read_dir(dir, "seq").match) / 2, '#');
+    assert_true(km_audit_log_check_open(audit->log, NULL));
+    km_audit_log_close_segment(audit->log);
+    assert_int_equal(km_audit_log_compress(audit->log, &error), KM_OK);
+
+    assert_int_equal(read_dir(dir, "#").n_matches, 0);
+    assert_int_equal(read_dir(dir, NULL).n, 150);
+}
+
 static void a_reader_starts_anywhere_and_follows_the_writer(void **state)
 {
     (void)state;
@@ -683,6 +699,129 @@ static void a_copy_accepts_only_the_continuation_of_its_chain(void **state)
     struct km_audit_chain head = km_audit_copy_head(audit, 2);
     assert_true(km_audit_chain_equal(&head, &chain));
     assert_int_equal(read_copy(2).n, 205);
+}
+
+static struct km_packed_segment packed;
+
+/* Writes a log of `n` records as server 2, below `dir`, and leaves it open with a large quota. */
+static void put_as_sender(unsigned n)
+{
+    char path[PATH_MAX];
+
+    snprintf(path, sizeof(path), "%s/sender", dir);
+    assert_int_equal(km_audit_open(path, 2, KM_AUDIT_BATCHED, &audit, &error), KM_OK);
+    assert_true(km_audit_compare(audit, &committed));
+    put(n);
+    km_segment_path(path, 1, KM_SEGMENT_PLAIN, file);
+}
+
+static enum km_err copy_packed(uint64_t server)
+{
+    return km_audit_copy_append_packed(audit, server, packed.data, packed.len, &error);
+}
+
+static void a_copy_stores_a_packed_segment_between_lines(void **state)
+{
+    (void)state;
+    static char first[KM_AUDIT_LINE_MAX];
+    char path[PATH_MAX];
+    char copy_dir[KM_AUDIT_DIR_MAX];
+
+    put_as_sender(1);
+    const struct km_audit_chain after = committed;
+    strcpy(first, read_dir(audit->log->dir, "seq").match);
+
+    put(KM_PACKED_RECORDS_MIN);
+    km_audit_pack(audit, 2, after, committed.sequence - 1, &packed);
+    assert_int_equal(packed.len, 0);
+    km_audit_pack(audit, 2, (struct km_audit_chain){.sequence = 1}, committed.sequence, &packed);
+    assert_int_equal(packed.len, 0);
+    km_audit_pack(audit, 2, after, committed.sequence, &packed);
+    assert_in_range(packed.len, 1, 24 * KM_PACKED_RECORDS_MIN);
+
+    struct km_audit_chain chain = committed;
+    committed = (struct km_audit_chain){0};
+    open_log();
+    assert_int_equal(copy_packed(2), KM_ERR_CORRUPT);
+    assert_int_equal(copy(2, first), KM_OK);
+    assert_int_equal(copy_packed(3), KM_ERR_CORRUPT);
+    assert_int_equal(copy_packed(2), KM_OK);
+    assert_int_equal(copy_packed(2), KM_OK);
+
+    km_audit_directory(audit, 2, copy_dir);
+    assert_int_equal(size_of(km_segment_path(copy_dir, 2, KM_SEGMENT_COMPRESSED, path)),
+                     packed.len);
+    assert_int_equal(status().copy_bytes, strlen(first) + packed.len);
+
+    open_log();
+    assert_int_equal(copy(2, lines_of(2, &chain, 1)), KM_OK);
+    assert_int_equal(read_copy(2).n, KM_PACKED_RECORDS_MIN + 2);
+    assert_int_equal(read_copy(2).n_faults, 0);
+}
+
+static void packing_does_not_cover_up_an_edited_record(void **state)
+{
+    (void)state;
+    put_as_sender(KM_PACKED_RECORDS_MIN + 100);
+    overwrite(file, size_of(file) - 3 * strlen(read_dir(audit->log->dir, "seq").match) / 2, '#');
+    km_audit_pack(audit, 2, (struct km_audit_chain){0}, committed.sequence, &packed);
+    assert_int_not_equal(packed.len, 0);
+
+    committed = (struct km_audit_chain){0};
+    open_log();
+    assert_int_equal(copy_packed(2), KM_ERR_CORRUPT);
+    assert_int_equal(km_audit_copy_head(audit, 2).sequence, 0);
+}
+
+/* Packs `n` records of server 2 with `padding` bytes each. Only record `shortened` lacks hashes. */
+static void pack_by_hand(unsigned n, size_t padding, uint64_t shortened)
+{
+    static char body[KM_AUDIT_BODY_MAX];
+    KM_CLEANUP(km_freep) char *text = malloc(n * (padding + KIB));
+    struct km_audit_chain chain = {0};
+    size_t body_len = (size_t)sprintf(body, "\"server\":2,\"time_ms\":1%*s", (int)padding, "");
+    size_t len = 0;
+
+    while (chain.sequence < n) {
+        size_t line_len = km_audit_line_make(&chain, body, body_len, text + len);
+
+        len += chain.sequence == shortened ? km_audit_line_shorten(text + len, line_len) : line_len;
+    }
+
+    packed.len = ZSTD_compress(packed.data, sizeof(packed.data), text, len, 1);
+    assert_false(ZSTD_isError(packed.len));
+}
+
+static void a_copy_refuses_a_packed_segment_that_breaks_a_rule(void **state)
+{
+    (void)state;
+    const unsigned n = KM_PACKED_RECORDS_MIN + 1;
+    const struct {
+        unsigned n;
+        size_t padding;
+        uint64_t shortened;
+        size_t cut_bytes;
+        const char *cause;
+    } cases[] = {
+        {KM_PACKED_RECORDS_MIN - 1, .cause = "too few records"},
+        {n, .padding = KM_PACKED_TEXT_MAX / n, .cause = "too long"},
+        {n, .shortened = KM_SEGMENT_FULL_LINE_PERIOD, .cause = "after 255 is invalid"},
+        {n, .shortened = n, .cause = "lacks its hashes"},
+        {n, .cut_bytes = 1, .cause = "truncated"},
+    };
+
+    open_log();
+    for (size_t i = 0; i < KM_COUNT(cases); i++) {
+        pack_by_hand(cases[i].n, cases[i].padding, cases[i].shortened);
+        packed.len -= cases[i].cut_bytes;
+        assert_int_equal(copy_packed(2), KM_ERR_CORRUPT);
+        assert_contains(error.cause, cases[i].cause);
+        assert_int_equal(status().copy_bytes, 0);
+    }
+
+    pack_by_hand(n, 0, 2);
+    assert_int_equal(copy_packed(2), KM_OK);
+    assert_int_equal(read_copy(2).n, n);
 }
 
 static void a_flooding_server_evicts_only_its_own_records(void **state)
@@ -951,6 +1090,7 @@ int main(void)
         TEST(an_unwritable_log_admits_only_emergencies_until_it_recovers),
         TEST(compression_keeps_every_record_in_under_64_bytes),
         TEST(an_interrupted_compression_is_repeated),
+        TEST(compression_keeps_an_edited_record_invalid),
         TEST(a_reader_starts_anywhere_and_follows_the_writer),
         TEST(records_are_dropped_after_their_retention),
         TEST(a_wrong_clock_drops_nothing_and_holds_up_nothing),
@@ -959,6 +1099,9 @@ int main(void)
         TEST(lower_limits_are_recorded_and_erase_no_fresh_record),
         TEST(stop_warns_and_then_refuses_only_applications),
         TEST(a_copy_accepts_only_the_continuation_of_its_chain),
+        TEST(a_copy_stores_a_packed_segment_between_lines),
+        TEST(packing_does_not_cover_up_an_edited_record),
+        TEST(a_copy_refuses_a_packed_segment_that_breaks_a_rule),
         TEST(a_flooding_server_evicts_only_its_own_records),
         TEST(a_rebuilt_server_keeps_the_old_log_as_a_copy),
         TEST(an_incomplete_tail_is_not_damage),

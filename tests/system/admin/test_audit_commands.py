@@ -552,17 +552,21 @@ class Copies(AuditTest):
         self.start()
         a, b, c = self.cluster.servers
         b.stop()
-        self.use_key(a, times=3000)
-        self.auditor.wait_for_record(a, "use.encrypt", 3000 + USES)
+        self.use_key(a, times=4200)
+        self.auditor.wait_for_record(a, "use.encrypt", 4200 + USES)
         b.start()
         self.auditor.wait_for_copies()
+
+        # So many records come as one compressed segment, long before a plain one would be closed.
+        (packed,) = b.directory.glob("data/audit/copies/1/*.jsonl.zst")
+        self.assertLess(packed.stat().st_size, 4200 * 30)
 
         c.stop()
         shutil.rmtree(c.directory / "data/audit/copies")
         a.stop()
         c.start()
         self.cluster.operator(server=c).list_tokens()
-        self.assertEqual(len(self.uses()), 3000 + 3 * USES)
+        self.assertEqual(len(self.uses()), 4200 + 3 * USES)
 
         b.stop()
         shutil.rmtree(b.directory / "data/audit/copies")
@@ -643,6 +647,10 @@ class Copies(AuditTest):
 
         for other in (a.id, c.id, 99):
             self.assert_refused(append(other), "ACTION_PROHIBITED")
+            packed = hostile.call(audit_copy={"server": other, "segment": b"x"})
+            self.assert_refused(packed, "ACTION_PROHIBITED")
+        packed = hostile.call(audit_copy={"server": b.id, "segment": b"x"})
+        self.assert_refused(packed, "FUNCTION_FAILED")
         self.assert_refused(append(b.id, server=c.id), "FUNCTION_FAILED")
         self.assert_refused(append(b.id, prev="0" * 64), "FUNCTION_FAILED")
         self.assert_ok(append(b.id))

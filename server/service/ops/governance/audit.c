@@ -381,11 +381,15 @@ static enum km_flow execute_copy(struct km_call *call)
     struct km_members *members = km_call_members(call);
     KM_CHECK_MEMORY(call, members);
 
-    if (in->lines.len > KM_AUDIT_PAGE_MAX)
+    if (in->lines.len > KM_AUDIT_PAGE_MAX || in->segment.len > KM_PACKED_BYTES_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "too many records in one request");
-    if (in->lines.len > 0 && !may_append(call, members, in->server))
+    if (in->lines.len + in->segment.len > 0 && !may_append(call, members, in->server))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "a server may copy only its own audit log and those of former members");
+    if (in->segment.len > 0 &&
+        km_audit_copy_append_packed(call->service->audit, in->server, in->segment.data,
+                                    in->segment.len, &error))
+        return km_call_error(call, CKR_FUNCTION_FAILED, &error);
     if (in->lines.len > 0 &&
         km_audit_copy_append(call->service->audit, in->server, (const char *)in->lines.data,
                              in->lines.len, &error))
