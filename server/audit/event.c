@@ -11,6 +11,7 @@
 #include "common/util/identity.h"
 #include "common/util/sha256.h"
 
+#include <endian.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -35,16 +36,19 @@ struct out {
     bool has_format_2; /* a reader needs to know the format */
 };
 
-static void put(struct out *out, const char *text, size_t len)
+/* These are inline because most lengths are constants, so that no call of memcpy remains. */
+static inline void put(struct out *out, const char *text, size_t len)
 {
+    size_t room = (size_t)(out->end - out->at);
+
     /* A brief record always fits. A truncated one would still be chained correctly. */
-    if (len > (size_t)(out->end - out->at))
-        len = (size_t)(out->end - out->at);
-    memcpy(out->at, text, len);
-    out->at += len;
+    if (len <= room)
+        out->at = (char *)memcpy(out->at, text, len) + len;
+    else
+        out->at = (char *)memcpy(out->at, text, room) + room;
 }
 
-static void put_name_of_parts(struct out *out, const char *name, const char *suffix)
+static inline void put_name_of_parts(struct out *out, const char *name, const char *suffix)
 {
     if (out->at[-1] != '{')
         put(out, ",", 1);
@@ -54,21 +58,22 @@ static void put_name_of_parts(struct out *out, const char *name, const char *suf
     put(out, "\":", 2);
 }
 
-static void put_name(struct out *out, const char *name)
+static inline void put_name(struct out *out, const char *name)
 {
     put_name_of_parts(out, name, "");
 }
 
+static void put_digits(struct out *out, uint64_t value)
+{
+    char digits[KM_AUDIT_NUMBER_MAX];
+
+    put(out, digits, (size_t)(km_audit_put_number(digits, value) - digits));
+}
+
 static void put_number(struct out *out, const char *name, uint64_t value)
 {
-    char digits[20];
-    size_t at = sizeof(digits);
-
-    do
-        digits[--at] = (char)('0' + value % 10);
-    while ((value /= 10) != 0);
     put_name(out, name);
-    put(out, digits + at, sizeof(digits) - at);
+    put_digits(out, value);
 }
 
 /* --- text --- */
@@ -303,16 +308,15 @@ static void put_token(struct out *out, const struct km_audit_event *event)
 static void put_event(struct out *out, uint64_t server_id, const struct km_audit_event *event,
                       uint64_t count)
 {
-    char text[40];
+    const uint64_t request = htobe64(event->request_id);
 
-    put(out, text, (size_t)snprintf(text, sizeof(text), "\"server\":%" PRIu64, server_id));
+    put(out, "\"server\":", strlen("\"server\":"));
+    put_digits(out, server_id);
     put_number(out, "time_ms", event->utc_ms);
     put_text(out, "op", event->operation);
     put_text(out, "actions", event->actions);
-    if (event->request_id != 0) {
-        snprintf(text, sizeof(text), "%016" PRIx64, event->request_id);
-        put_text(out, "request", text);
-    }
+    if (request != 0)
+        put_hex(out, "request", (const uint8_t *)&request, sizeof(request));
 
     put_caller(out, event);
     put_token(out, event);
