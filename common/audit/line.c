@@ -44,12 +44,16 @@ static inline bool take_text(struct cursor *cursor, const char *text)
 static bool take_number(struct cursor *cursor, uint64_t *ret)
 {
     const char *start = cursor->at;
+    const char *at = start;
+    uint64_t value = 0;
 
-    *ret = 0;
-    while (cursor->at < cursor->end && *cursor->at >= '0' && *cursor->at <= '9')
-        *ret = *ret * 10 + (uint64_t)(*cursor->at++ - '0');
+    /* Local variables can stay in registers, because no character can alias them. */
+    while (at < cursor->end && *at >= '0' && *at <= '9')
+        value = value * 10 + (uint64_t)(*at++ - '0');
+    cursor->at = at;
+    *ret = value;
 
-    size_t digits = (size_t)(cursor->at - start);
+    size_t digits = (size_t)(at - start);
     return digits == 1 || (digits > 1 && digits <= DIGITS_MAX && *start != '0');
 }
 

@@ -5,7 +5,8 @@
  *
  * Verifying is most of the cost, and one search reads the log several times. So the first read of a
  * closed segment makes its digest, which is the whole segment as a page that skips repeats. Later
- * reads take their lines from the cached digest, unless they need a record that it leaves out.
+ * reads take their lines from the cached digest, unless they need a record that it leaves out. A
+ * second thread makes the digest of the next segment meanwhile.
  */
 #include "config.h"
 
@@ -20,11 +21,13 @@
 #include "common/util/hex.h"
 #include "common/util/try.h"
 
+#include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
 #define PAGE_MS 500
+#define NO_END INT64_MAX
 
 /* A record gets its time before its place in the log, so neighbors can be out of order. */
 #define DISORDER_MS 60000
@@ -55,6 +58,13 @@ struct kind {
     size_t last_line; /* the index of the latest of them */
 };
 
+/* The making of one segment's digest. */
+struct digest_task {
+    const char *dir;
+    struct km_audit_cache_key key;
+    struct digest *digest; /* the result, or NULL */
+};
+
 /* The reading of one page. */
 struct scan {
     const char *dir;
@@ -66,6 +76,7 @@ struct scan {
     struct km_audit_reader *reader;
     struct km_audit_repeats kinds;
     struct km_audit_chain chain; /* page->last */
+    struct digest_task ahead;    /* of a later segment; the cache may have no room for it */
 
     struct km_audit_page *page;
     struct line *lines; /* only if the filter skips repeats */
@@ -89,6 +100,7 @@ static void scan_fini(struct scan *scan)
     km_audit_repeats_fini(&scan->kinds);
     free(scan->lines);
     free(scan->requests);
+    free(scan->ahead.digest);
 }
 
 /* --- the lines of a page --- */
@@ -218,7 +230,7 @@ static struct digest *make_digest(const char *dir, const struct km_audit_cache_k
     struct km_audit_page page = {.lines = text};
     KM_CLEANUP(scan_fini)
     struct scan scan = {
-        .dir = dir, .request = &request, .filter = &filter, .end_ms = INT64_MAX, .page = &page};
+        .dir = dir, .request = &request, .filter = &filter, .end_ms = NO_END, .page = &page};
 
     filter.skips_repeats = true;
     request.server = key->server;
@@ -248,22 +260,54 @@ static struct digest *make_digest(const char *dir, const struct km_audit_cache_k
     return digest;
 }
 
+static void *run_task(void *arg)
+{
+    struct digest_task *task = arg;
+
+    task->digest = km_audit_cache_get(&task->key);
+    if (!task->digest)
+        task->digest = make_digest(task->dir, &task->key);
+    return NULL;
+}
+
+/* Returns false unless the segment `first` is closed, and all of it is requested. */
+static bool prepare_task(const struct scan *scan, uint64_t first, struct digest_task *ret)
+{
+    uint64_t next = km_audit_reader_segment_after(scan->reader, first);
+
+    *ret = (struct digest_task){
+        .dir = scan->dir,
+        .key = {.server = scan->request->server, .first = first, .last = next - 1}};
+    return next != 0 && ret->key.last <= scan->request->to &&
+           km_audit_cache_identify(scan->dir, &ret->key);
+}
+
 /* Returns NULL unless the record `sequence` begins a closed segment, all of which is requested. The
  * caller frees the result. */
-static struct digest *find_digest(const struct scan *scan, uint64_t sequence)
+static struct digest *find_digest(struct scan *scan, uint64_t sequence)
 {
+    struct digest_task task;
+    pthread_t thread;
+
     if (!scan->uses_digests || sequence != km_audit_reader_segment(scan->reader))
         return NULL;
-
-    uint64_t next = km_audit_reader_next_segment(scan->reader);
-    struct km_audit_cache_key key = {
-        .server = scan->request->server, .first = sequence, .last = next - 1};
-
-    if (next == 0 || key.last > scan->request->to || !km_audit_cache_identify(scan->dir, &key))
+    if (scan->ahead.digest && scan->ahead.key.first == sequence)
+        return KM_TAKE(scan->ahead.digest);
+    if (!prepare_task(scan, sequence, &task))
         return NULL;
 
-    struct digest *digest = km_audit_cache_get(&key);
-    return digest ? digest : make_digest(scan->dir, &key);
+    struct digest *digest = km_audit_cache_get(&task.key);
+    if (digest)
+        return digest;
+
+    free(KM_TAKE(scan->ahead.digest));
+    bool has_thread = prepare_task(scan, task.key.last + 1, &scan->ahead) &&
+                      pthread_create(&thread, NULL, run_task, &scan->ahead) == 0;
+
+    digest = make_digest(scan->dir, &task.key);
+    if (has_thread)
+        pthread_join(thread, NULL);
+    return digest;
 }
 
 static const char *text_of(const struct digest *digest, const struct line *line)
@@ -389,7 +433,7 @@ static enum km_err fill_page(struct scan *scan, struct km_error *error)
 
         page->last = scan->chain.sequence;
         if (page->last == request->to || page->len > KM_AUDIT_PAGE_MAX - KM_AUDIT_LINE_MAX ||
-            km_now_ms() >= scan->end_ms)
+            (scan->end_ms != NO_END && km_now_ms() >= scan->end_ms))
             return KM_OK;
 
         err = next_record(scan, page->last + 1, &record, &link, error);

@@ -123,10 +123,10 @@ uint64_t km_audit_reader_segment(const struct km_audit_reader *reader)
     return reader->current;
 }
 
-uint64_t km_audit_reader_next_segment(const struct km_audit_reader *reader)
+uint64_t km_audit_reader_segment_after(const struct km_audit_reader *reader, uint64_t first)
 {
     for (size_t i = 0; i < reader->n_segments; i++)
-        if (reader->segments[i] > reader->current)
+        if (reader->segments[i] > first)
             return reader->segments[i];
     return 0;
 }

@@ -57,8 +57,8 @@ void km_audit_reader_skip_segment(struct km_audit_reader *reader);
 /* Returns the first record of the current segment, according to its name. */
 uint64_t km_audit_reader_segment(const struct km_audit_reader *reader);
 
-/* Returns the first record of the following segment, or 0 if none is known yet. */
-uint64_t km_audit_reader_next_segment(const struct km_audit_reader *reader);
+/* Returns the first record of the segment after the segment `first`, or 0 if none is known yet. */
+uint64_t km_audit_reader_segment_after(const struct km_audit_reader *reader, uint64_t first);
 
 /* Closes and frees a reader. Accepts NULL. */
 void km_audit_reader_close(struct km_audit_reader *reader);
