@@ -560,6 +560,7 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body,
         ret_outcome->asked = call.tried;
         ret_outcome->down = km_down_servers(&call) | (call.tried & ~call.replied);
         ret_outcome->server = call.server;
+        ret_outcome->key = call.server_key;
         strcpy(ret_outcome->name, call.server_name);
     }
 

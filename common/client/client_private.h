@@ -102,6 +102,7 @@ struct km_list_outcome {
     /* The sender. Another thread can reuse its position, so the name is from its certificate. */
     unsigned server;
     char name[KM_NAME_MAX + 1];
+    uint64_t key; /* as km_outgoing_request.server_key */
 };
 
 /* How long km_client_fetch_list waits beyond its own short timeout. */

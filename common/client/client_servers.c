@@ -283,32 +283,43 @@ void km_client_reload_servers(struct km_client *client)
     atomic_store(&client->membership.updater_pid, 0);
 }
 
+static bool has_list_of(const struct km_membership *known, unsigned server, uint64_t key,
+                        uint64_t version)
+{
+    return version == 0 ||
+           (known->servers[server].version == version && known->servers[server].key == key);
+}
+
+/* Applies the `reply` of `server`, which may be NULL, and ends the update. */
+static void finish_update(struct km_client *client, unsigned server, uint64_t key, uint64_t version,
+                          const Kmw__Reply *reply)
+{
+    struct km_membership *known = &client->membership;
+
+    if (has_list(reply) && !is_incomplete(reply))
+        apply_servers(client, reply->server_list);
+
+    if (reply && !is_incomplete(reply)) {
+        known->servers[server].version = version;
+        known->servers[server].key = key;
+    }
+
+    atomic_store(&known->updater_pid, 0);
+}
+
 void km_client_update_servers(struct km_client *client, const struct km_outgoing_request *call,
                               uint64_t version)
 {
     struct km_membership *known = &client->membership;
-    unsigned server = call->server;
 
-    if (version == 0 || (known->servers[server].version == version &&
-                         known->servers[server].key == call->server_key))
+    if (has_list_of(known, call->server, call->server_key, version) || !begin_update(known))
         return;
 
-    if (!begin_update(known))
-        return;
-
-    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = fetch_list_from(client, server, NULL);
-    if (has_list(reply)) {
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = fetch_list_from(client, call->server, NULL);
+    if (has_list(reply))
         apply_notices(client, reply->server_list);
-        if (!is_incomplete(reply))
-            apply_servers(client, reply->server_list);
-    }
 
-    if (reply && !is_incomplete(reply)) {
-        known->servers[server].version = version;
-        known->servers[server].key = call->server_key;
-    }
-
-    atomic_store(&known->updater_pid, 0);
+    finish_update(client, call->server, call->server_key, version, reply);
 }
 
 /* --- asking a majority for revocations, so that a removed server cannot hide its own --- */
@@ -324,6 +335,10 @@ struct check {
 
     bool has_reply;    /* from any server */
     int64_t queue_end; /* as in struct km_connector */
+
+    /* The first complete list. Its server is the nearest, which the next call will use too. */
+    Kmw__Reply *first;
+    struct km_list_outcome first_sender;
 
     /* A name counts once, whatever the number of its addresses. */
     char names[KM_SERVERS_MAX][KM_NAME_MAX + 1];
@@ -418,6 +433,10 @@ static bool check_one_of(struct km_client *client, struct check *check, uint32_t
             check->uncounted |= bit;
         if (reply->server_list->offers_endorsements)
             check->relays |= bit;
+        if (!check->first) {
+            check->first = KM_TAKE(reply);
+            check->first_sender = outcome;
+        }
     }
 
     return true;
@@ -449,6 +468,19 @@ static void check_indirectly(struct km_client *client, struct check *check)
     check->unasked = (check->unasked & ~silent) | check->uncounted;
     if (check->relays && check->n_answers < answers_needed(client))
         check_through(client, check);
+}
+
+/* Spares the next call the request for a list that the check has already fetched. */
+static void adopt_first_list(struct km_client *client, struct check *check)
+{
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = KM_TAKE(check->first);
+    const struct km_list_outcome *sender = &check->first_sender;
+    struct km_membership *known = &client->membership;
+
+    if (reply && !client->conf.is_pinned &&
+        !has_list_of(known, sender->server, sender->key, reply->members_version) &&
+        begin_update(known))
+        finish_update(client, sender->server, sender->key, reply->members_version, reply);
 }
 
 static void note_wasted_time(struct km_membership *known, int64_t start_ms)
@@ -495,6 +527,7 @@ void km_client_check_servers(struct km_client *client, bool may_give_up)
     for (unsigned i = 0; i < n; i++)
         (void)check_one_of(client, &check, 1u << i, checked_ms == 0 && i < known->n_configured);
 
+    adopt_first_list(client, &check);
     known->checked_ms = km_boot_ms();
     if (!check.has_reply)
         note_wasted_time(known, start_ms);
