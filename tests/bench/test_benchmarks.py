@@ -4,25 +4,25 @@
 import json
 import os
 import re
+import subprocess
 from xml.etree import ElementTree
 
 import pytest
 
-from fixture import conda
+from fixture import BUILD, conda
+from fixture.environment import SOURCE
 
 pytestmark = pytest.mark.no_sanitizer
 
 SMALLEST = {
     "RUNS": 1,
     "ROUNDS": 1,
-    "GAPS": 1,
     "SECONDS_EACH": 0.1,
     "AUDIT_QUOTA": "16MiB",
     "CALLS": 200,
     "CHANGES": 100,
     "CONNECTIONS": 10,
     "KEYS": 200,
-    "MIB": 1,
     "REPORT_ONLY": "yes",
 }
 
@@ -37,49 +37,94 @@ def assert_reports(output, *lines):
         assert re.search(f"^ *{pattern}", output, re.MULTILINE), f"no line like '{line}'"
 
 
-@pytest.mark.root
-@pytest.mark.namespaces
-@pytest.mark.program("nginx", "p11-kit", "softhsm2-util", "nft", "ethtool")
-def test_run(run_suite, tmp_path):
-    """Also runs `regions` and `gaps kill`, whose results are rows of the summary."""
-    results = tmp_path / "bench.json"
+@pytest.fixture
+def compare(run_suite, tmp_path):
+    """Runs tests/bench/run, and returns its output and its results."""
 
-    output = run_suite("tests/bench/run", env=SMALLEST | {"BENCH_OUT": results})
+    def run(sections, **variables):
+        file = tmp_path / "bench.json"
+        variables |= {"SECTIONS": sections, "SCALE": 0.02, "BENCH_OUT": file}
+        output = run_suite("tests/bench/run", env=SMALLEST | variables)
 
-    summary = json.loads(results.read_text())
-    rows = summary["ratios"]
-    assert rows
-    assert [row for row in rows if row["result"] is None] == []
-    assert_reports(output, *(f"{row['what']} #" for row in rows))
+        assert [line for line in output.splitlines() if len(line) > 80] == []
+        return output, json.loads(file.read_text())["results"]
 
-    (rate,) = (row["P-256 16t/s"] for row in summary["medians"] if row["side"] == "keymoot-3")
-    assert f"{rate:,}" in ElementTree.parse(tmp_path / "bench.svg").getroot().itertext()
+    return run
 
 
-@pytest.mark.conda
-@pytest.mark.program("wrk")
-def test_agent(run_suite):
-    path = os.path.dirname(conda.program("vault")) + os.pathsep + os.environ["PATH"]
-    output = run_suite("tests/bench/agent", env=SMALLEST | {"PATH": path})
+def assert_complete(output, results):
+    """Every side of every row has a figure, and the output ends with the worst ratios."""
+    assert results
+    assert [each for each in results if each["result"] is None] == []
+    assert_reports(output, *(each["title"] for each in results))
+    assert_reports(output.rpartition("\n\n")[2], "The worst ratios", "*: * / * #")
 
-    assert_reports(output, "sign, P-256 16 # # #", "encrypt 16 # # #", "KV read 1 # # #")
+
+@pytest.mark.parametrize("section", "module listing commands files audit followers".split())
+@pytest.mark.program("softhsm2-util", "pkcs11-tool", "p11tool", "javac", "ssh-keygen", "age")
+def test_run(compare, section):
+    assert_complete(*compare(section))
 
 
 @pytest.mark.debian12
 @pytest.mark.program("pykmip-server")
-def test_kmip(run_suite):
-    output = run_suite("tests/bench/kmip", env=SMALLEST)
-
-    assert_reports(output, "Get 1 # # #", "Locate 8 # # #", "Create and Destroy 8 # # #")
+def test_run_beside_pykmip(compare):
+    assert_complete(*compare("kmip"))
 
 
+@pytest.mark.conda
+@pytest.mark.program("wrk", "nginx", "p11-kit", "softhsm2-util")
+def test_run_beside_vault(compare, tmp_path):
+    path = os.path.dirname(conda.program("vault")) + os.pathsep + os.environ["PATH"]
+    output, results = compare("signing agent requests", PATH=path)
+    assert_complete(output, results)
+
+    chart = subprocess.check_output([SOURCE / "tests/bench/chart", tmp_path / "bench.json"])
+    (rate,) = results[0]["now"]["values"]
+    assert {f"{round(rate):,}", "Vault transit, 3 servers"} <= {
+        *ElementTree.fromstring(chart).itertext()
+    }
+
+
+def test_run_with_a_baseline_and_an_absent_peer(compare, tmp_path):
+    baseline = tmp_path / "baseline"
+    baseline.mkdir()
+    for path in (BUILD / ".libs", *BUILD.glob("keymoot*")):
+        (baseline / path.name).symlink_to(path)
+    directories = (each for each in os.get_exec_path() if not os.path.exists(f"{each}/vault"))
+
+    output, _ = compare(
+        "requests", ROWS="encrypt, batch of 200", BASELINE=baseline, PATH=":".join(directories)
+    )
+
+    assert_reports(
+        output,
+        "encrypt, batch of 200 # *s # *s - - #",
+        "round trips # # ",
+        "Left out: what needs vault",
+    )
+
+
+@pytest.mark.program("nginx")
 def test_gaps(run_suite):
-    output = run_suite("tests/bench/gaps", "stop", "pause", env=SMALLEST)
+    output = run_suite("tests/bench/gaps", env=SMALLEST)
 
-    for fault in ("stop", "pause"):
+    for fault in ("kill", "stop", "pause"):
         assert_reports(
             output, f"{fault} the leader: change # # # #", f"{fault} the leader: signature # # # #"
         )
+    assert_reports(output, "kill the leader: new sign # # # #")
+
+
+@pytest.mark.root
+@pytest.mark.namespaces
+@pytest.mark.program("nft", "ethtool")
+def test_regions(run_suite):
+    assert_reports(
+        run_suite("tests/bench/regions", env=SMALLEST),
+        "signature latency, regions / one site *: #",
+        "process start to first signature, *: #",
+    )
 
 
 @pytest.mark.program("softhsm2-util")
@@ -107,13 +152,6 @@ def test_overload(run_suite):
         "quiet p99, ms / alone # # #",
         "elections #",
     )
-
-
-@pytest.mark.program("age")
-def test_envelope(run_suite):
-    output = run_suite("tests/bench/envelope", env=SMALLEST)
-
-    assert_reports(output, "encrypt # # # # # #", "decrypt # # # # # #")
 
 
 @pytest.mark.root
