@@ -232,7 +232,7 @@ static void wait_for_parent(void)
 /* The first calls load the key, and let the module notice that it is used repeatedly. */
 static void make_first_calls(struct worker *w)
 {
-    const uint64_t end_ns = now_ns() + 20'000'000;
+    const uint64_t end_ns = now_ns() + 100'000'000;
 
     for (int i = 0; i < 8 && now_ns() < end_ns; i++)
         require_ok(caller_run(w->caller), opt.op);

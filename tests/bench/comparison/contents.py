@@ -3,6 +3,7 @@
 
 import contextlib
 import dataclasses
+import shlex
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
@@ -35,7 +36,7 @@ class Made(Contents):
     line: str
 
     def add(self, side, numbers):
-        side.run("sh", "-ec", self.line)
+        side.shell(self.line)
 
 
 @dataclass
@@ -46,7 +47,8 @@ class Exported(Contents):
     line: str
 
     def add(self, side, numbers):
-        side.stage.side(Keymoot).run("sh", "-ec", f'{self.line} >"$0"', side.directory / self.name)
+        path = shlex.quote(str(side.directory / self.name))
+        side.stage.side(Keymoot).shell(f"{self.line} >{path}")
 
 
 @dataclass

@@ -64,13 +64,16 @@ class _Turn:
     """A side with its work."""
 
     def __init__(self, stage, kind, build, work):
-        self.work = work
+        self.stage, self.kind, self.build, self.work = stage, kind, build, work
         self.series = Series(kind.name)
         self.series.absent = [p for p in (*kind.programs, *work.programs) if not shutil.which(p)]
         if not self.series.absent:
-            self.side = stage.side(kind, build)
+            stage.launch(kind, build)
 
-        for contents in work.given:
+    def prepare(self):
+        if not self.series.absent:
+            self.side = self.stage.side(self.kind, self.build)
+        for contents in self.work.given:
             self._attempt(lambda: contents.provide(self.side))
 
     def _attempt(self, step):
@@ -107,6 +110,9 @@ def measure_row(stage, section, row):
         (turn(each.subject, BUILD), turn(each.subject, BASELINE), turn(each.peer, BUILD, each.work))
         for each in row.comparisons
     ]
+
+    for each in turns.values():
+        each.prepare()
 
     # The order alternates, because a virtual machine slows down under load.
     for number in range(1 if row.is_once else RUNS):

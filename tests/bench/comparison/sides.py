@@ -48,12 +48,21 @@ class Stage(contextlib.ExitStack):
         self.outer = outer
         self.sides = {}
 
-    def side(self, kind, build=BUILD):
+    def launch(self, kind, build):
+        """Returns the side, which may not be ready yet. Several clusters can then hold their first
+        elections at the same time."""
         if kind.is_kept and self.outer:
-            return self.outer.side(kind, build)
+            return self.outer.launch(kind, build)
         if (kind, build) not in self.sides:
             self.sides[kind, build] = kind(self, build)
         return self.sides[kind, build]
+
+    def side(self, kind, build=BUILD):
+        side = self.launch(kind, build)
+        if not side.is_ready:
+            side.finish_start()
+            side.is_ready = True
+        return side
 
     def __exit__(self, *exception):
         if exception[0]:
@@ -82,6 +91,7 @@ class Side:
         self.stage = stage
         self.build = build
         self.directory = Path(stage.enterContext(tempfile.TemporaryDirectory(prefix="keymoot.")))
+        self.is_ready = False
         self.processes = []  # its servers, whose processor time counts
         self.links = []  # the forwarders that count its round trips
         self.contents = {}  # see contents.py
@@ -92,6 +102,13 @@ class Side:
             "KEYMOOT_BUILD": str(BUILD),
             "SOURCE": str(SOURCE),
         }
+
+    def finish_start(self):
+        pass
+
+    def shell(self, line):
+        """Like run(), for lines of bash."""
+        return self.run("bash", "-eo", "pipefail", "-c", line)
 
     def run(self, *command):
         """Returns the output. Raises an AssertionError if the command fails."""
@@ -164,14 +181,19 @@ class Keymoot(Side):
         source = build.parent if (build.parent / "contrib/cluster.sh").exists() else SOURCE
         self.cluster = stage.enterContext(contextlib.closing(Cluster(3, build, source=source)))
         self.cluster.configure(self.has_hsm, DEFAULTS, "")
-        self.cluster.start()
-        self.user = self.cluster.new_token()
+        for server in self.cluster.servers:
+            server.start()
+            self.processes.append(server.process)
 
-        self.processes += [server.process for server in self.cluster.servers]
         self.ports = itertools.count(BASE_PORT + 80)
         self.environment["PATH"] = f"{build}:{os.environ['PATH']}"
         self.environment["MODULE"] = str(build / ".libs/keymoot-pkcs11.so")
         self.environment["CLUSTER"] = str(self.cluster.directory)
+
+    def finish_start(self):
+        for server in self.cluster.servers:
+            self.cluster.operator(server=server).list_tokens()
+        self.user = self.cluster.new_token()
         self.configure(self.cluster.leader())
         self.run(*self.bench_command("--setup"))
 
@@ -255,7 +277,7 @@ class SoftHsm(Side):
     def __init__(self, stage, build):
         super().__init__(stage, build)
         script = '. "$SOURCE/contrib/cluster.sh"; cluster_softhsm_conf "$PWD/tokens" >softhsm2.conf'
-        library = self.run("bash", "-c", f"{script}; cluster_softhsm_library")
+        library = self.shell(f"{script}; cluster_softhsm_library")
         self.environment["MODULE"] = library.decode().strip()
         self.environment["SOFTHSM2_CONF"] = str(self.directory / "softhsm2.conf")
 
@@ -343,8 +365,15 @@ class Vault(Side):
         super().__init__(stage, build)
         host = self.reserve_host()
         self.make_certificate(host)
-        self.api, *others = [self.start_member(host, BASE_PORT + i) for i in (1, 2, 3)]
-        self.form_cluster(others)
+        self.api, *self.others = [self.start_member(host, BASE_PORT + i) for i in (1, 2, 3)]
+
+        secrets = self.api.post("sys/init", secret_shares=1, secret_threshold=1)
+        self.api.token = secrets["root_token"]
+        (self.unseal_key,) = secrets["keys"]
+        self.api.post("sys/unseal", key=self.unseal_key)
+
+    def finish_start(self):
+        self.form_cluster()
 
         api = self.api
         api.post("sys/audit/file", type="file", options={"file_path": f"{self.directory}/audit"})
@@ -367,18 +396,15 @@ class Vault(Side):
         self.processes.append(process)
         return _VaultServer(self.directory, (host, port))
 
-    def form_cluster(self, others):
+    def form_cluster(self):
         api = self.api
-        secrets = api.post("sys/init", secret_shares=1, secret_threshold=1)
-        api.token = secrets["root_token"]
-        api.post("sys/unseal", key=secrets["keys"][0])
         wait_until(lambda: api.status("GET", "sys/health") == 200, "Vault is active")
         api.post("sys/storage/raft/autopilot/configuration", server_stabilization_time="1s")
 
         ca = (self.directory / "ca.pem").read_text()
-        for server in others:
+        for server in self.others:
             server.post("sys/storage/raft/join", leader_api_addr=api.url(), leader_ca_cert=ca)
-            server.post("sys/unseal", key=secrets["keys"][0])
+            server.post("sys/unseal", key=self.unseal_key)
 
         def count_voters():
             members = api.data("GET", "sys/storage/raft/configuration")["config"]["servers"]
@@ -417,7 +443,7 @@ class PyKmip(Side):
         super().__init__(stage, build)
         host, port = address = self.reserve_host(), BASE_PORT + 1
         self.make_certificate(host)
-        self.run("sh", "-c", "mkdir policies && cat ca.pem key.pem >client.pem")
+        self.shell("mkdir policies && cat ca.pem key.pem >client.pem")
         conf = self.directory / "server.conf"
         conf.write_text(PYKMIP_CONF.format(host=host, port=port, directory=self.directory))
 

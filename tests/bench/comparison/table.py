@@ -119,7 +119,7 @@ def signing():
     )
     yield Row(
         "RSA-2048, 16 threads",
-        Threads("rsa"),
+        Threads("rsa", deferred_s=LOAD_S / 5),
         RATE,
         Versus(SoftHsm, 0.9, subject=OnHsm),
         Versus(SoftHsm),
@@ -273,9 +273,9 @@ def commands():
             ("key list", "keymoot key list"),
             ("secret list", "keymoot secret list"),
             ("secret list, one of", "keymoot secret list few/"),
-            ("backup create", f"{BACKUP} --out new-$NEW.kmb"),
+            ("backup create", f"{BACKUP} --out new-$NEW.kmb >shares"),
             ("backup verify", verify, backup),
-            ("policy check", f"keymoot policy check {count}.yaml", Made(f"bash -c '{rules}'")),
+            ("policy check", f"keymoot policy check {count}.yaml", Made(rules)),
         ]:
             yield row(f"{title} {count:,}", line, given=(*given, *more))
 

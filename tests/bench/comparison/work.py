@@ -98,13 +98,14 @@ class Threads(Call):
     """The same in 16 threads. The warm-up lasts until the deferred work has begun."""
 
     seconds: float = LOAD_S
+    deferred_s: float = LOAD_S  # may be short if calls are so slow that they leave few records
 
     def options(self, side):
-        return "--threads", 16, "--warm-up", LOAD_S if side.defers_work else REPEAT_S
+        return "--threads", 16, "--warm-up", self.deferred_s if side.defers_work else REPEAT_S
 
     def measure(self, side):
         figures = super().measure(side)
-        side.settle(LOAD_S)
+        side.settle(self.deferred_s)
         return figures
 
 
@@ -116,7 +117,7 @@ class Command(Work):
 
     def measure(self, side):
         def run():
-            side.run("sh", "-c", f"NEW={uuid.uuid4().hex}; exec >/dev/null; {self.line}")
+            side.shell(f"NEW={uuid.uuid4().hex}; exec >/dev/null; {self.line}")
 
         return repeat(side, run)
 
@@ -128,10 +129,10 @@ class Rate(Command):
     pattern: str
 
     def measure(self, side):
-        output = side.run("env", f"DURATION={math.ceil(LOAD_S)}", "sh", "-c", self.line).decode()
+        output = side.shell(f"export DURATION={math.ceil(LOAD_S)}; {self.line}").decode()
         match = re.search(self.pattern, output, re.MULTILINE)
         assert match, f"no rate in: {output}"
-        side.settle(LOAD_S)
+        side.settle(0)
         return {"per_s": float(match[1])}
 
 
@@ -250,7 +251,7 @@ class Idle(Work):
         def read():
             return [side.cpu_s([server.process]) for server in side.cluster.servers]
 
-        seconds = 3 * LOAD_S
+        seconds = 2 * LOAD_S
         before = read()
         time.sleep(seconds)
         return {"percent": 100 * max(b - a for a, b in zip(before, read())) / seconds}
