@@ -47,9 +47,13 @@ static enum cli_exit execute_program(const struct cli_command *command, char **w
              command->name[0] != '\0' ? "-" : "", command->name);
     words[0] = name;
     execvpe(km_program_find(name, path), words, pin_get_environment());
+
+    const char *reason = strerror(errno);
+    cli_invocation.command = command;
+    cli_open_unparsed_result(words);
     return KM_LOG_FAILURE(CLI_FAILED,
                           "cannot execute %s: %s" KM_REMEDY "install it beside this program", name,
-                          strerror(errno));
+                          reason);
 }
 
 /* `words` are the `n` arguments after the program's name. */
@@ -81,8 +85,10 @@ static enum cli_exit run(int n, char **words)
     }
     if (n > 1 && is_help(words[1]))
         return print_help(1, words);
-    if (n > 1 || !cli_has_subcommands(words[0]))
+    if (n > 1 || !cli_has_subcommands(words[0])) {
+        cli_open_unparsed_result(words);
         return cli_fail_unknown(n, words);
+    }
 
     cli_print_commands(stderr, words[0]);
     return CLI_USAGE;

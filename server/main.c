@@ -34,7 +34,7 @@
 
 #define START_WAIT_S 30 /* how long `systemctl start` waits for an HSM */
 
-enum { EXIT_USAGE = 2, EXIT_CONF = 78 /* EX_CONFIG */ };
+enum { EXIT_CONF = 78 /* EX_CONFIG */ };
 
 struct daemon {
     struct km_server_conf conf;
@@ -362,7 +362,7 @@ int main(int argc, char **argv)
 
     if (parse_arguments(argc, argv, &args, &error) != KM_OK) {
         fprintf(stderr, "keymootd: %s; see `keymootd --help`\n", KM_ERROR_TEXT(&error));
-        return EXIT_USAGE;
+        return KM_EXIT_USAGE;
     }
 
     if (args.help || args.version) {

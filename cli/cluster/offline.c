@@ -15,21 +15,13 @@
 #include <stdlib.h>
 #include <string.h>
 
-static bool asks_for_help(char **argv)
-{
-    for (; *argv && strcmp(*argv, "--") != 0; argv++)
-        if (strcmp(*argv, "--help") == 0 || strcmp(*argv, "-h") == 0)
-            return true;
-    return false;
-}
-
 static enum cli_exit run_in_admin(const char *text, const char *example)
 {
     const struct cli_command *command = cli_invocation.command;
     const size_t argc = (size_t)cli_invocation.argc;
 
     /* Help and completion also work on a machine without the server's programs. Both exit. */
-    if (cli_invocation.complete || asks_for_help(cli_invocation.argv)) {
+    if (cli_invocation.complete || cli_asks_for_help()) {
         struct km_offline_options unused;
         struct km_option options[KM_OPTIONS_MAX];
 

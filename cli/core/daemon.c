@@ -4,6 +4,7 @@
  */
 #include "cli/core/daemon.h"
 
+#include "common/program/command/command.h"
 #include "common/util/log.h"
 
 #include <errno.h>
@@ -20,8 +21,10 @@ void cli_exec_admin(char **arguments)
     const char *program = km_find_admin();
 
     execvp(program, arguments);
-    km_log(KM_LOG_ERROR, "cannot execute %s: %s" KM_REMEDY KM_NO_SERVER_REMEDY, program,
-           strerror(errno));
+
+    const char *reason = strerror(errno);
+    cli_open_unparsed_result(arguments);
+    km_log(KM_LOG_ERROR, "cannot execute %s: %s" KM_REMEDY KM_NO_SERVER_REMEDY, program, reason);
 }
 
 /* server.conf names a library to load, so nobody else may have been able to put it there. */

@@ -65,6 +65,14 @@ const struct km_option *km_options_find(const struct km_option *options, const c
     return NULL;
 }
 
+bool km_arguments_have(char *const *argv, const char *word)
+{
+    while (*++argv && strcmp(*argv, "--") != 0)
+        if (strcmp(*argv, word) == 0)
+            return true;
+    return false;
+}
+
 const struct km_option *km_options_operand(const struct km_option *options)
 {
     for (const struct km_option *option = options; option->target; option++)

@@ -20,8 +20,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { EXIT_USAGE = 2 };
-
 static int run(const struct km_offline_options *options)
 {
     if (options->command == KM_OFFLINE_INIT)
@@ -43,13 +41,15 @@ static int parse_and_run(const char *group, const char *name, int argc, char **a
         return EXIT_FAILURE;
 
     km_offline_options_init(&options, km_offline_find(group, name), table);
-    if (km_options_parse(table, argc, argv, &error) != KM_OK)
-        return KM_LOG_FAILURE(EXIT_USAGE, "%s" KM_REMEDY "see `keymoot %s%s%s --help`",
-                              KM_ERROR_TEXT(&error), group, name[0] != '\0' ? " " : "", name);
+    enum km_err err = km_options_parse(table, argc, argv, &error);
 
-    if (options.is_json)
+    if (err ? km_arguments_have(argv, "--json") : options.is_json)
         km_result_open();
-    return km_program_end(run(&options));
+    if (!err)
+        return km_program_end(run(&options));
+
+    km_error_advise(&error, "see `keymoot %s%s%s --help`", group, name[0] != '\0' ? " " : "", name);
+    return km_program_end(KM_LOG_REASON(KM_EXIT_USAGE, &error));
 }
 
 int main(int argc, char **argv)
@@ -74,5 +74,5 @@ int main(int argc, char **argv)
         return parse_and_run(argv[1], argv[2], argc - 2, argv + 2);
 
     fputs(KM_ADMIN_PROGRAM " " PACKAGE_VERSION " is for internal use by keymoot\n", stderr);
-    return EXIT_USAGE;
+    return KM_EXIT_USAGE;
 }

@@ -5,6 +5,8 @@
  * reported. It is a program of its own, keymoot-key-restore, because it loads the backup into the
  * servers' store. It is installed with keymoot, so that an officer needs no server. Main thread.
  */
+#include "config.h"
+
 #include "cli/client/key.h"
 #include "cli/core/daemon.h"
 #include "cli/keys/key_restore_options.h"
@@ -723,6 +725,13 @@ int main(int argc, char **argv)
 {
     static const struct cli_command command = {"key", "restore", restore, KEY_RESTORE_FLAGS,
                                                KEY_RESTORE_SUMMARY};
+
+    if (argc < 2 || strcmp(argv[1], command.name) != 0) {
+        fputs("keymoot-key-restore " PACKAGE_VERSION " implements `keymoot key restore`; see its "
+              "--help\n",
+              stderr);
+        return CLI_USAGE;
+    }
 
     km_tls_key_set_filter(admin_key_filter);
     cluster_apply_options(&command);

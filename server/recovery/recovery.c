@@ -8,13 +8,14 @@
 #include "common/util/log.h"
 #include "common/util/result.h"
 #include "common/seal/storage_key.h"
+#include "server/util/program.h"
 
 #include <assert.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { EXIT_USAGE = 2, EXIT_CONF = 5 }; /* as in cli/core/cli.h */
+enum { EXIT_CONF = 5 }; /* as in common/program/status.h */
 
 static enum km_err run(const struct km_server_conf *conf, const struct km_offline_options *options)
 {
@@ -53,6 +54,6 @@ int km_recovery_run(const struct km_offline_options *options)
         km_server_conf_fini(&conf);
 
     if (err == KM_ERR_ARG)
-        return EXIT_USAGE;
+        return KM_EXIT_USAGE;
     return err ? EXIT_FAILURE : EXIT_SUCCESS;
 }

@@ -29,7 +29,9 @@ bool km_program_begin(const char *name)
 
 int km_program_end(int code)
 {
-    if (km_result_close(code, code == EXIT_SUCCESS ? NULL : "failed"))
+    const char *error_code = code == KM_EXIT_USAGE ? "usage" : "failed";
+
+    if (km_result_close(code, code == EXIT_SUCCESS ? NULL : error_code))
         return code;
 
     fprintf(stderr, "%s: cannot write to standard output\n", program_name);

@@ -4,6 +4,8 @@
  */
 #pragma once
 
+enum { KM_EXIT_USAGE = 2 }; /* the exit status for an invalid command line */
+
 /* Opens the standard streams that are closed. Disables core dumps, and access through ptrace or
  * /proc/PID/mem by unprivileged processes, because the process will hold secrets. `name` is
  * borrowed for messages. Returns false if the program must not run. */

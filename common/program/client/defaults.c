@@ -17,7 +17,7 @@ static struct context context; /* the one in use; cli_options borrows from it */
 
 void context_give_up(enum cli_exit code)
 {
-    exit(cli_invocation.usage_status == CLI_USAGE ? code : cli_invocation.usage_status);
+    cli_exit(cli_invocation.usage_status == CLI_USAGE ? code : cli_invocation.usage_status);
 }
 
 /* Returns NULL for an empty variable too. */

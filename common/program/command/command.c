@@ -220,6 +220,27 @@ static bool is_standard_output(const char *path)
            named.st_dev == output.st_dev && named.st_ino == output.st_ino;
 }
 
+bool cli_asks_for_help(void)
+{
+    return km_arguments_have(cli_invocation.argv, "--help") ||
+           km_arguments_have(cli_invocation.argv, "-h");
+}
+
+/* True unless the command's standard output is for data or for JSON lines. */
+static bool prints_result(void)
+{
+    const struct cli_command *command = cli_invocation.command;
+
+    return !command || !(command->flags & (CLI_PRINTS_DATA | CLI_PRINTS_LINES));
+}
+
+void cli_open_unparsed_result(char *const *argv)
+{
+    cli_options.is_json = prints_result() && km_arguments_have(argv, "--json");
+    if (cli_options.is_json)
+        km_result_open();
+}
+
 void cli_parse(const struct km_option *own, const char *text, const char *example)
 {
     struct km_option options[KM_OPTIONS_MAX + 1] = {0};
@@ -234,28 +255,28 @@ void cli_parse(const struct km_option *own, const char *text, const char *exampl
     }
 
     /* Help takes precedence over mistakes in the other arguments. */
-    for (int i = 1; i < cli_invocation.argc && strcmp(argv[i], "--") != 0; i++) {
-        if (strcmp(argv[i], "--help") == 0 || strcmp(argv[i], "-h") == 0) {
-            print_help(cli_invocation.command, options, text, example);
-            cli_exit(CLI_OK);
-        }
+    if (cli_asks_for_help()) {
+        print_help(cli_invocation.command, options, text, example);
+        cli_exit(CLI_OK);
     }
 
     if (km_options_parse(options, cli_invocation.argc, argv, &error) != KM_OK) {
-        km_log(KM_LOG_ERROR, "%s" KM_REMEDY "see `%s --help`", KM_ERROR_TEXT(&error),
-               format_command(cli_invocation.command, command));
-        exit(cli_invocation.usage_status);
+        km_error_advise(&error, "see `%s --help`", format_command(cli_invocation.command, command));
+        cli_open_unparsed_result(argv);
+        cli_exit(cli_fail(cli_invocation.usage_status, &error));
     }
 
     /* With --json, /dev/stdout leads to standard error, which may be a log, so refuse it. */
     const struct km_option *out = km_options_find(options, "--out");
     const char *path = out ? *(const char **)out->target : NULL;
-    if (cli_options.is_json && path && is_standard_output(path))
-        exit(KM_LOG_FAILURE(CLI_USAGE,
-                            "--json needs standard output" KM_REMEDY "give --out another file"));
+    bool is_output_taken = cli_options.is_json && path && is_standard_output(path);
 
     if (cli_options.is_json)
         km_result_open();
+    if (is_output_taken)
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "--json needs standard output" KM_REMEDY
+                                           "give --out another file"));
+
     cli_invocation.apply_defaults(own);
 }
 
@@ -299,10 +320,10 @@ static const char *error_code_of(enum cli_exit code)
         [CLI_REFUSED] = "refused",     [CLI_CONF] = "configuration",
         [CLI_NOT_FOUND] = "not_found", [CLI_CONFLICT] = "conflict",
         [CLI_DENIED] = "denied",       [CLI_WRONG_PIN] = "wrong_pin",
-        [CLI_PENDING] = "pending",
+        [CLI_PENDING] = "pending",     [CLI_USAGE] = "usage",
     };
 
-    if (!cli_options.is_json || (cli_invocation.command->flags & CLI_PRINTS_LINES))
+    if (!cli_options.is_json || !prints_result())
         return NULL;
     return (size_t)code < KM_COUNT(names) ? names[code] : NULL;
 }

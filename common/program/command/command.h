@@ -98,6 +98,13 @@ void cli_print_wrapped(int column, const char *line_break, const char *text);
  * unless it is NULL. `example` has the arguments of an example. */
 void cli_parse(const struct km_option *own, const char *text, const char *example);
 
+/* True if the command's arguments include --help or -h. */
+bool cli_asks_for_help(void);
+
+/* For a failure before the options are parsed: opens the JSON result if `argv` has --json. Call it
+ * before reporting the error. */
+void cli_open_unparsed_result(char *const *argv);
+
 /* Parses the value of the option --`name` with km_time_parse. NULL leaves `*ret_ms`
  * unchanged. Logs the error and returns false if it is invalid. */
 bool cli_parse_time(const char *name, const char *text, uint64_t *ret_ms);

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The shell suites of the keymoot command, and its start."""
 
+import json
 import os
 import re
 import shutil
@@ -69,3 +70,38 @@ def test_a_missing_program_is_reported(tmp_path):
 
     assert process.returncode == 1
     assert "cannot execute keymoot-agent" in process.stderr
+
+
+@pytest.mark.parametrize(
+    "line, is_alone, status, code, message",
+    [
+        ("key list --nonsense", False, 2, "usage", "unknown option '--nonsense'"),
+        ("key lsit", False, 2, "usage", "unknown command 'key lsit'"),
+        ("key list --context a --config b", False, 2, "usage", "give either"),
+        ("key list --context missing", False, 5, "configuration", "missing"),
+        ("token set web --consistency never", False, 2, "usage", "takes lease or strict"),
+        ("token set --token web", False, 2, "usage", "unknown option '--token'"),
+        ("recover --nonsense", False, 2, "usage", "unknown option '--nonsense'"),
+        ("key restore --nonsense", False, 2, "usage", "unknown option '--nonsense'"),
+        ("recover", True, 1, "failed", "cannot execute keymoot-admin"),
+        ("key restore", True, 1, "failed", "cannot execute keymoot-key-restore"),
+    ],
+)
+def test_an_early_failure_has_a_json_result(tmp_path, line, is_alone, status, code, message):
+    program = shutil.copy(BUILD / "keymoot", tmp_path) if is_alone else BUILD / "keymoot"
+    environment = {"PATH": str(tmp_path), "KEYMOOT_CONTEXT_DIR": str(tmp_path)}
+    command = [program, *line.split(), "--json"]
+    process = subprocess.run(command, env=environment, capture_output=True, text=True)
+    error = json.loads(process.stdout)["error"]
+
+    assert (process.returncode, error["code"]) == (status, code)
+    assert message in error["message"]
+    assert error["message"] in process.stderr
+
+
+@pytest.mark.parametrize("arguments", [[], ["--help"]])
+def test_the_program_of_key_restore_names_its_command(arguments):
+    command = [BUILD / "keymoot-key-restore", *arguments]
+    process = subprocess.run(command, capture_output=True, text=True)
+
+    assert "implements `keymoot key restore`" in process.stderr
