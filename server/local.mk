@@ -338,6 +338,8 @@ server_only_sources = \
 	server/service/objects/hsm_keys.h \
 	server/service/objects/key_info.c \
 	server/service/objects/key_info.h \
+	server/service/objects/key_show.c \
+	server/service/objects/key_show.h \
 	server/service/objects/keygen_queue.c \
 	server/service/objects/keygen_queue.h \
 	server/service/objects/kmip_names.c \
@@ -406,6 +408,8 @@ server_only_sources = \
 	server/service/ops/pkcs11/token_erasure.c \
 	server/service/ops/pkcs11/token_officer.c \
 	server/service/ops/pkcs11/wrap.c \
+	server/service/next_request.c \
+	server/service/next_request.h \
 	server/service/pipeline.c \
 	server/service/pipeline.h \
 	server/service/service.c \

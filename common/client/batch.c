@@ -211,8 +211,7 @@ enum km_err km_batch_pack(const struct km_batch_entry *leader, uint8_t **ret, si
     return KM_OK;
 }
 
-/* Returns the reply, or NULL if the request must be sent again on its own. */
-static Kmw__Reply *unpack(const ProtobufCBinaryData *message)
+Kmw__Reply *km_client_unpack(const ProtobufCBinaryData *message)
 {
     Kmw__Reply *reply = kmw__reply__unpack(NULL, message->len, message->data);
     if (reply && reply->version == KM_WIRE_VERSION && !reply->is_unconfirmed &&
@@ -231,7 +230,8 @@ void km_batch_distribute(struct km_batch_entry *leader, Kmw__Reply *reply)
 
     for (struct km_batch_entry *entry = leader, *next; entry; entry = next, i++) {
         next = entry->next;
-        entry->reply = batch && i < batch->n_messages ? unpack(&batch->messages[i]) : NULL;
+        entry->reply =
+            batch && i < batch->n_messages ? km_client_unpack(&batch->messages[i]) : NULL;
         if (entry != leader)
             wake(entry, entry->reply ? KM_BATCH_ANSWERED : KM_BATCH_ALONE);
     }

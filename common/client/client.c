@@ -531,6 +531,17 @@ static enum km_err prepare_call(struct km_client *client, struct km_outgoing_req
     return call->bytes ? KM_OK : KM_ERR_NOMEM;
 }
 
+enum km_err km_client_pack(struct km_client *client, Kmw__Request *request,
+                           ProtobufCBinaryData *ret)
+{
+    struct km_outgoing_request call = {}; /* the outer request names the history */
+
+    KM_TRY(prepare_call(client, &call, request));
+
+    *ret = km_bytes(call.bytes, call.len);
+    return KM_OK;
+}
+
 Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body, uint32_t servers,
                                  const struct km_list_patience *patience,
                                  struct km_list_outcome *ret_outcome)

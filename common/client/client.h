@@ -18,6 +18,7 @@
 #define KM_FIND_PAGE_MAX 256
 #define KM_BATCH_MAX 8               /* requests per Batch */
 #define KM_BATCH_ENTRY_LEN_MAX 4096u /* bytes per request, so that a Batch fits in one frame */
+#define KM_LONG_BATCH_MAX 100        /* requests per Batch with is_for_one_caller */
 #define KM_SERVERS_MAX 32
 
 /* The default of timeout_ms, which km_client_call extends if the cluster's timers need that. */
@@ -127,6 +128,14 @@ enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool
  * server, and nothing is logged. Other failures leave it unchanged. */
 enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
                                Kmw__Reply **ret, struct km_error *error) KM_CHECKED;
+
+/* Fills in `request` as km_client_call does, and packs it to be sent inside another request. The
+ * caller wipes and frees `ret->data`. Errors: KM_ERR_TOO_LARGE, KM_ERR_NOMEM. */
+enum km_err km_client_pack(struct km_client *client, Kmw__Request *request,
+                           ProtobufCBinaryData *ret) KM_CHECKED;
+
+/* Decodes the reply to such a request. Returns NULL if the request must be sent on its own. */
+Kmw__Reply *km_client_unpack(const ProtobufCBinaryData *message);
 
 #define KM_CONFIGURED_TIMEOUT UINT32_MAX /* as `timeout_ms`: only conf.timeout_ms applies */
 

@@ -45,6 +45,7 @@
 #include "server/service/objects/authorize.h"
 #include "server/service/objects/recheck.h"
 #include "server/service/ops/operations.h"
+#include "server/service/ops/pkcs11/crypto.h"
 #include "server/service/ops/pkcs11/login.h"
 #include "server/service/state/usage.h"
 
@@ -328,6 +329,7 @@ static enum km_flow resolve(struct km_call *call)
     if (login_error.cause[0] != '\0')
         return km_call_login_ended(call, &login_error);
 
+    KM_STEP(km_use_check_token_version(call));
     KM_STEP(resolve_keys(call));
     if (call->row->kind != KM_KIND_LOCAL)
         KM_STEP(check_master_key(call)); /* the keys may be newer than the keyring */

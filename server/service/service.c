@@ -11,7 +11,8 @@
  *
  * A member that is slow or would block is refused with BUSY, so that it cannot delay the others.
  * The client then sends it separately. But a refused member waits for the leader's confirmation
- * within the batch, because each denial must be audited exactly once.
+ * within the batch, because each denial must be audited exactly once. So does every member of a
+ * batch that is for one caller.
  */
 #include "server/service/service.h"
 
@@ -23,6 +24,7 @@
 #include "server/service/call/progress.h"
 #include "server/service/call/statistics.h"
 #include "server/service/governance/rate_limit.h"
+#include "server/service/next_request.h"
 #include "server/service/ops/operations.h"
 #include "server/service/ops/pkcs11/crypto.h"
 #include "server/service/pipeline.h"
@@ -34,6 +36,7 @@
 #include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/param.h>
 
 static void submit_call(struct km_call *call, enum km_exec_context context);
 static void gather_batch(struct km_batch *batch);
@@ -67,6 +70,7 @@ static void pack_call(struct km_call *call)
 static void finish_call(struct km_call *call)
 {
     km_pipeline_finish(call);
+    km_next_request_run(call);
 
     /* The identity is valid only until the reply is sent. */
     km_progress_untrack(call);
@@ -156,11 +160,9 @@ void km_service_on_request(void *arg, struct km_client_request *request,
 
 /* --- batches --- */
 
-_Static_assert(KM_BATCH_MAX <= KM_BACKEND_BATCH_MAX, "a batch must fit in one message");
-
 struct km_batch {
     struct km_call *call;
-    struct km_call *members[KM_BATCH_MAX]; /* owned by `call`; one without a reply was refused */
+    struct km_call *members[KM_LONG_BATCH_MAX]; /* owned by `call`; refused if without a reply */
     size_t decided;        /* the last quick member; the members after it may share its decision */
     atomic_uint n_pending; /* members in a pool, plus one while submitting */
 };
@@ -212,9 +214,10 @@ static void finish_member(struct km_call *member)
 }
 
 /* Runs a member up to its use of the key. Returns true if that may happen within the batch. */
-static bool start_member(struct km_batch *batch, size_t i)
+static bool start_member(struct km_batch *batch, size_t i, bool *ret_blocks)
 {
     const ProtobufCBinaryData *messages = batch->call->in->batch->messages;
+    bool may_be_slow = batch->call->in->batch->is_for_one_caller;
     struct km_call *member = batch->members[i];
 
     if (km_pipeline_decode(member, messages[i].data, messages[i].len) != KM_FLOW_CONTINUE ||
@@ -229,22 +232,25 @@ static bool start_member(struct km_batch *batch, size_t i)
     if (flow == KM_FLOW_REPLY)
         finish_member(member);
 
-    bool is_batchable = member->out.concurrency > 0;
+    bool is_batchable = may_be_slow || member->out.concurrency > 0;
+    *ret_blocks = flow == KM_FLOW_NEEDS_BLOCKING;
     return (flow == KM_FLOW_NEEDS_WORKER && is_batchable) ||
-           (flow == KM_FLOW_NEEDS_BLOCKING && member->sync.is_confirming);
+           (flow == KM_FLOW_NEEDS_BLOCKING && (may_be_slow || member->sync.is_confirming));
 }
 
 static enum km_flow execute_batch(struct km_call *call)
 {
     const Kmw__Batch *in = call->in->batch;
     struct km_batch *batch = km_call_alloc(call, 1, sizeof(*batch));
-    struct km_call *pending[KM_BATCH_MAX];
-    struct km_call *quick[KM_BATCH_MAX];
+    struct km_call *pending[KM_LONG_BATCH_MAX];
+    struct km_call *quick[KM_LONG_BATCH_MAX];
+    bool blocks[KM_LONG_BATCH_MAX] = {}; /* for each of `pending` */
     unsigned n_pending = 0;
     unsigned n_quick = 0;
+    unsigned n_max = in->is_for_one_caller ? KM_LONG_BATCH_MAX : KM_BATCH_MAX;
 
-    if (in->n_messages == 0 || in->n_messages > KM_BATCH_MAX)
-        return km_call_rv(call, CKR_DEVICE_ERROR, "a batch has 1 to 8 requests");
+    if (in->n_messages == 0 || in->n_messages > n_max)
+        return km_call_rv(call, CKR_DEVICE_ERROR, "a batch has 1 to %u requests", n_max);
 
     for (size_t i = 0; i < in->n_messages; i++)
         if (in->messages[i].len > KM_BATCH_ENTRY_LEN_MAX)
@@ -260,8 +266,8 @@ static enum km_flow execute_batch(struct km_call *call)
         KM_CHECK_MEMORY(call, member && km_call_own_call(call, member));
 
         batch->members[i] = member;
-        bool is_ready = start_member(batch, i);
-        if (is_ready && !member->sync.is_confirming && km_use_is_quick(member)) {
+        bool is_ready = start_member(batch, i, &blocks[n_pending]);
+        if (is_ready && !blocks[n_pending] && km_use_is_quick(member)) {
             quick[n_quick++] = member;
             batch->decided = i;
         } else if (is_ready && call->request) { /* it came from the network */
@@ -273,7 +279,8 @@ static enum km_flow execute_batch(struct km_call *call)
         }
     }
 
-    km_batch_use_keys(quick, n_quick);
+    for (unsigned i = 0; i < n_quick; i += KM_BACKEND_BATCH_MAX)
+        km_batch_use_keys(&quick[i], MIN(n_quick - i, KM_BACKEND_BATCH_MAX));
     for (unsigned i = 0; i < n_quick; i++)
         finish_member(quick[i]);
 
@@ -283,9 +290,8 @@ static enum km_flow execute_batch(struct km_call *call)
     atomic_init(&batch->n_pending, n_pending + 1);
     for (unsigned i = 0; i < n_pending; i++) {
         pending[i]->batch = batch;
-        submit_call(pending[i], pending[i]->sync.is_confirming
-                                    ? KM_CONTEXT_BLOCKING
-                                    : km_call_worker_context(pending[i]));
+        submit_call(pending[i],
+                    blocks[i] ? KM_CONTEXT_BLOCKING : km_call_worker_context(pending[i]));
     }
 
     gather_batch(batch);

@@ -30,7 +30,8 @@
 #include <sys/param.h>
 
 #define CKA_ID_MAX 256
-#define VIOLATIONS_MAX 2 /* the algorithm and the rotation */
+#define SIGNING_VALUES_MAX 4096 /* bytes; the largest public key has 2,614 */
+#define VIOLATIONS_MAX 2        /* the algorithm and the rotation */
 
 static enum km_flow copy_bytes(struct km_call *call, const void *data, size_t len,
                                ProtobufCBinaryData *ret)
@@ -388,6 +389,45 @@ enum km_flow km_describe_object(struct km_call *call, const struct km_object *ob
     KM_CHECK_MEMORY(call, metadata);
 
     return describe(call, object, metadata, ret);
+}
+
+enum km_flow km_describe_for_signing(struct km_call *call, const struct km_object *object,
+                                     Kmw__KeyInfo *info)
+{
+    static const CK_ATTRIBUTE_TYPE types[] = {
+        CKA_CLASS, CKA_KEY_TYPE, CKA_SIGN, CKA_VERIFY, CKA_ALLOWED_MECHANISMS, CKA_PUBLIC_KEY_INFO};
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_stored_metadata(object);
+    Kmw__Object *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__Attr **attrs = km_call_alloc_messages(call, &kmw__attr__descriptor, KM_COUNT(types));
+    size_t len = 0;
+
+    KM_CHECK_MEMORY(call, metadata && out && attrs);
+
+    const struct km_policy_object key = km_policy_object_of(call, object, metadata);
+    if (!km_call_may(call, KM_OPERATION_OBJECT_GET, &key))
+        return KM_FLOW_CONTINUE;
+
+    kmw__object__init(out);
+    out->id = info->id;
+    out->key_version = info->key_version;
+    out->needs_hsm = strcmp(metadata->backend, "hsm") == 0;
+    out->attrs = attrs;
+
+    for (size_t i = 0; i < KM_COUNT(types); i++) {
+        const ProtobufCBinaryData *value = km_metadata_value(metadata, types[i]);
+        if (!value)
+            continue;
+
+        len += value->len;
+        if (len > SIGNING_VALUES_MAX)
+            return KM_FLOW_CONTINUE;
+
+        attrs[out->n_attrs]->type = types[i];
+        KM_STEP(copy_bytes(call, value->data, value->len, &attrs[out->n_attrs++]->value));
+    }
+
+    info->object = out;
+    return KM_FLOW_CONTINUE;
 }
 
 /* Takes the reference to `object`, which may be NULL. */

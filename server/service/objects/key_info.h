@@ -16,6 +16,11 @@ enum km_flow km_describe_object(struct km_call *call, const struct km_object *ob
 enum km_flow km_describe_key(struct km_call *call, const struct km_object *object,
                              Kmw__KeyInfo **ret);
 
+/* Sets info->object in the description of `object`, unless the call may not get the object or its
+ * attributes are too long. */
+enum km_flow km_describe_for_signing(struct km_call *call, const struct km_object *object,
+                                     Kmw__KeyInfo *info);
+
 /* Returns the creation time that the schedule counts from, for an `object` that was created at
  * `created_ms`. After a return to an older version, that is still the newest version's. */
 uint64_t km_schedule_base_ms(struct km_store *store, const struct km_object *object,

@@ -28,6 +28,7 @@ struct query {
     bool names_object; /* the template has an attribute that differs between versions */
     bool has_label;
     const char *key_namespace; /* of ObjectFind, or NULL */
+    const Kmw__KeyList *list;  /* the request, if it is one */
 };
 
 enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
@@ -126,6 +127,68 @@ static bool is_hidden_part_of_secret(const Kml__Metadata *object)
            km_metadata_find(object, CKA_KEYMOOT_CUSTOM_METADATA);
 }
 
+static bool is_among(ProtobufCBinaryData value, const ProtobufCBinaryData *values, size_t n)
+{
+    for (size_t i = 0; i < n; i++)
+        if (km_bytes_equal(value, values[i]))
+            return true;
+    return false;
+}
+
+static bool has_listed_name(const Kmw__KeyList *list, const struct km_object *object,
+                            const Kml__Metadata *metadata)
+{
+    const ProtobufCBinaryData fingerprint =
+        km_bytes(object->fingerprint.data, object->fingerprint.len);
+    const ProtobufCBinaryData *id = km_metadata_value(metadata, CKA_ID);
+
+    return list->n_fingerprints + list->n_cka_ids == 0 ||
+           is_among(fingerprint, list->fingerprints, list->n_fingerprints) ||
+           (id && is_among(*id, list->cka_ids, list->n_cka_ids));
+}
+
+static bool has_prefix(const Kml__Metadata *object, ProtobufCBinaryData prefix)
+{
+    const ProtobufCBinaryData *label = km_metadata_value(object, CKA_LABEL);
+
+    return prefix.len == 0 ||
+           (label && label->len >= prefix.len && memcmp(label->data, prefix.data, prefix.len) == 0);
+}
+
+/* True if the page already shows the subdirectory of `object`, whose label has the list's prefix.
+ */
+static bool is_folded(const Kmw__KeyList *list, const struct km_page *page,
+                      const Kml__Metadata *object)
+{
+    const ProtobufCBinaryData *label = km_metadata_value(object, CKA_LABEL);
+    const size_t start = list->label_prefix.len;
+
+    if (!list->folds_directories || !label || label->len == start)
+        return false;
+
+    const uint8_t *slash = memchr(label->data + start, '/', label->len - start);
+    if (!slash)
+        return false;
+
+    const ProtobufCBinaryData directory = km_bytes(label->data, (size_t)(slash + 1 - label->data));
+    for (size_t i = 0; i < page->n_objects; i++) {
+        const struct km_policy_object *listed = &page->objects[i].policy_object;
+
+        if (listed->erase_ms == 0 && has_prefix(listed->metadata, directory))
+            return true;
+    }
+
+    return false;
+}
+
+/* Applies the shortcuts of a KeyList. */
+static bool is_wanted(const Kmw__KeyList *list, const struct km_page *page,
+                      const struct km_object *object, const Kml__Metadata *metadata)
+{
+    return has_prefix(metadata, list->label_prefix) && has_listed_name(list, object, metadata) &&
+           !is_folded(list, page, metadata);
+}
+
 static bool is_match(struct km_call *call, const struct query *query,
                      const struct km_object *object, const Kml__Metadata *metadata,
                      struct km_omission *omission)
@@ -161,7 +224,8 @@ static enum km_flow consider(struct km_call *call, const struct query *query,
     const Kml__Metadata *metadata =
         kml__metadata__unpack(&scratch.allocator, object->metadata_len, object->metadata);
     bool is_decoded = metadata != NULL;
-    bool matches = is_decoded && is_match(call, query, object, metadata, &page->omission);
+    bool matches = is_decoded && (!query->list || is_wanted(query->list, page, object, metadata)) &&
+                   is_match(call, query, object, metadata, &page->omission);
 
     km_arena_fini(&scratch);
 
@@ -268,9 +332,12 @@ enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
     if (after->len != 0 && after->len != KM_ID_LEN)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "invalid pagination cursor");
 
+    query.list = call->in->op_case == KMW__REQUEST__OP_KEY_LIST ? call->in->key_list : NULL;
+    if (query.list && query.list->n_fingerprints + query.list->n_cka_ids > KM_FIND_PAGE_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a search has at most 256 fingerprints and ids");
+
     query.has_only_keys =
-        call->in->op_case == KMW__REQUEST__OP_KEY_LIST &&
-        !(template && km_attr_find(template->attrs, template->n_attrs, CKA_CLASS));
+        query.list && !(template && km_attr_find(template->attrs, template->n_attrs, CKA_CLASS));
     if (template)
         build_query(template, &query);
 

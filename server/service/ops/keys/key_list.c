@@ -3,28 +3,10 @@
  * Lists the keys of a token, and shows one key or secret with its versions. A client gets what it
  * could find with its login; other roles need the action `inspect`. Runs on a blocking thread.
  */
-#include "common/util/array.h"
 #include "common/object/metadata.h"
-#include "server/policy/key_class.h"
-#include "server/policy/lineage.h"
 #include "server/service/objects/key_info.h"
-#include "server/service/objects/secret_lookup.h"
+#include "server/service/objects/key_show.h"
 #include "server/service/ops/operations.h"
-
-static const struct {
-    CK_ATTRIBUTE_TYPE type;
-    const char *name;
-} usages[] = {
-    {CKA_ENCRYPT, "encrypt"},
-    {CKA_DECRYPT, "decrypt"},
-    {CKA_SIGN, "sign"},
-    {CKA_VERIFY, "verify"},
-    {CKA_WRAP, "wrap"},
-    {CKA_UNWRAP, "unwrap"},
-    {CKA_DERIVE, "derive"},
-    {CKA_ENCAPSULATE, "encapsulate"},
-    {CKA_DECAPSULATE, "decapsulate"},
-};
 
 /* --- list --- */
 
@@ -48,6 +30,22 @@ static bool has_usable_key(const struct km_page *page)
     return false;
 }
 
+static enum km_flow show_listed_key(struct km_call *call, Kmw__KeyListReply *out)
+{
+    const Kmw__KeyInfo *key = NULL;
+    size_t n = 0;
+
+    for (size_t i = 0; i < out->n_keys; i++) {
+        if (out->keys[i]->class_ == CKO_SECRET_KEY || out->keys[i]->class_ == CKO_PRIVATE_KEY) {
+            key = out->keys[i];
+            n++;
+        }
+    }
+
+    return n == 1 ? km_show_found_key(call, call->in->key_list->show, key->id.data, &out->show)
+                  : KM_FLOW_CONTINUE;
+}
+
 static enum km_flow execute_list(struct km_call *call)
 {
     const Kmw__KeyList *in = call->in->key_list;
@@ -61,7 +59,9 @@ static enum km_flow execute_list(struct km_call *call)
     if (!has_usable_key(&page))
         KM_STEP(km_call_require_current(call));
 
-    return km_reply_keys(call, &page);
+    if (km_reply_keys(call, &page) == KM_FLOW_REPLY && call->out.rv == CKR_OK && in->show)
+        KM_STEP(show_listed_key(call, call->out.key_list));
+    return KM_FLOW_REPLY;
 }
 
 KM_DEFINE_OP(km_op_key_list, km_effects_of_operation, .parse = choose_operation,
@@ -75,129 +75,11 @@ static enum km_flow parse_show(struct km_call *call)
     return choose_operation(call);
 }
 
-static char *or_empty(const char *text)
-{
-    return (char *)(text ? text : "");
-}
-
-static void put_class(const struct km_key_class *class, Kmw__KeyShowReply *out)
-{
-    out->mode = (Kmw__RotationMode) class->rotation.mode;
-    out->owner = or_empty(class->owner);
-    out->purpose = or_empty(class->purpose);
-    out->classification = or_empty(class->classification);
-}
-
-static enum km_flow put_usages(struct km_call *call, const Kml__Metadata *key,
-                               Kmw__KeyShowReply *out)
-{
-    const ProtobufCBinaryData *mechanisms = km_metadata_value(key, CKA_ALLOWED_MECHANISMS);
-
-    out->usages = km_call_alloc(call, KM_COUNT(usages), sizeof(*out->usages));
-    KM_CHECK_MEMORY(call, out->usages);
-
-    for (size_t i = 0; i < KM_COUNT(usages); i++)
-        if (km_metadata_bool(key, usages[i].type, false))
-            out->usages[out->n_usages++] = or_empty(usages[i].name);
-
-    if (mechanisms)
-        out->mechanisms = *mechanisms;
-    out->is_readable = km_metadata_is_secret_or_private_key(key) && km_metadata_is_readable(key);
-    out->may_be_reproduced = km_lineage_is_protected(key) && km_lineage_is_repeatable(key) &&
-                             !key->lineage->has_guarded_source;
-    return KM_FLOW_CONTINUE;
-}
-
-static enum km_flow describe_destroyed(struct km_call *call, const Kml__Series *series,
-                                       const Kml__SeriesVersion *version, Kmw__KeyInfo **ret)
-{
-    Kmw__KeyInfo info = KMW__KEY_INFO__INIT;
-
-    info.state = KMW__KEY_STATE__KEY_DESTROYED;
-    info.series = series->id;
-    info.fingerprint = version->fingerprint;
-    info.key_version = version->number;
-    info.is_current = version->number == series->current;
-    info.is_prepared = version->is_prepared;
-
-    *ret = km_call_copy(call, &info, sizeof(info));
-    return *ret ? KM_FLOW_CONTINUE : km_call_no_memory(call);
-}
-
-static enum km_flow put_version(struct km_call *call, const Kml__Series *series,
-                                const Kml__SeriesVersion *version, Kmw__KeyShowReply *out)
-{
-    KM_CLEANUP(km_object_unrefp)
-    const struct km_object *object = km_store_version_object(
-        call->service->store, call->resolved.keys[KM_KEY_MAIN]->stored->id, version->number);
-    Kmw__KeyInfo *info = NULL;
-
-    if (object)
-        KM_STEP(km_describe_object(call, object, &info));
-    else
-        KM_STEP(describe_destroyed(call, series, version, &info));
-    if (!info) /* the caller may not see it */
-        return KM_FLOW_CONTINUE;
-
-    info->created_ms = version->created_ms;
-    info->creator = version->creator;
-    out->versions[out->n_versions++] = info;
-    return KM_FLOW_CONTINUE;
-}
-
-static enum km_flow put_versions(struct km_call *call, Kmw__KeyShowReply *out)
-{
-    const Kml__Series *series;
-
-    KM_STEP(km_call_series(call, call->resolved.keys[KM_KEY_MAIN]->stored->id, &series));
-    if (!series)
-        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the key was destroyed");
-
-    if (!km_series_is_implied(series)) /* or it will get the mode of its class */
-        out->mode = (Kmw__RotationMode)series->mode;
-    out->versions = km_call_alloc(call, series->n_versions, sizeof(*out->versions));
-    KM_CHECK_MEMORY(call, out->versions);
-
-    for (size_t i = 0; i < series->n_versions; i++)
-        KM_STEP(put_version(call, series, series->versions[i], out));
-    return KM_FLOW_CONTINUE;
-}
-
 static enum km_flow execute_show(struct km_call *call)
 {
-    const struct km_resolved_object *key = call->resolved.keys[KM_KEY_MAIN];
-    const Kml__Metadata *metadata = key->policy_object.metadata;
-    const struct km_key_class *class = km_call_class_of(call, metadata);
-    Kmw__KeyShowReply *out = km_call_alloc(call, 1, sizeof(*out));
-    struct km_error *problem = km_call_alloc(call, 1, sizeof(*problem));
+    Kmw__KeyShowReply *out = NULL;
 
-    KM_CHECK_MEMORY(call, out && problem);
-
-    kmw__key_show_reply__init(out);
-    if (key->stored)
-        KM_STEP(km_describe_key(call, key->stored, &out->key));
-    if (!out->key)
-        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "there is no such token object");
-
-    out->next_rotation_ms = out->key->next_rotation_ms;
-    if (out->next_rotation_ms != 0 || km_metadata_find(metadata, CKA_KEYMOOT_KMIP))
-        KM_STEP(km_explain_rotation(call, key->stored, problem));
-    out->rotation_problem = km_error_flatten(problem);
-
-    const char *harm = NULL;
-
-    KM_STEP(km_explain_promotion(call, key, &harm));
-    out->promotion_problem = or_empty(harm);
-
-    out->destruction_wait_ms =
-        km_class_destruction_wait_ms(call->policy, &call->resolved.token, metadata);
-    out->undo_ms = km_call_undo_ms(call, metadata);
-    if (class)
-        put_class(class, out);
-    KM_STEP(put_usages(call, metadata, out));
-    KM_STEP(put_versions(call, out));
-    KM_STEP(km_named_secret_get_custom_metadata(call, metadata, &out->custom_metadata));
-
+    KM_STEP(km_show_key(call, call->in->key_show, call->resolved.keys[KM_KEY_MAIN], &out));
     return km_call_reply(call, &out->base);
 }
 

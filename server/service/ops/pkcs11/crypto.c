@@ -189,6 +189,31 @@ static enum km_flow parse_use(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+enum km_flow km_use_check_token_version(struct km_call *call)
+{
+    struct km_token token = call->resolved.token;
+    Kmw__CryptoReply out = KMW__CRYPTO_REPLY__INIT;
+
+    if (!call->parsed.use || call->parsed.use->token_version == 0)
+        return KM_FLOW_CONTINUE;
+
+    /* This stands for a search, which a strict token answers only from the leader's state. */
+    if (token.is_strict)
+        KM_STEP(km_call_sync(call));
+
+    bool is_current = token.is_strict
+                          ? km_store_token(call->service->store, call->resolved.token.id, &token)
+                          : !call->sync.is_behind;
+    if (is_current && call->parsed.use->token_version == token.version + call->policies->version)
+        return KM_FLOW_CONTINUE;
+
+    /* Nothing was refused, so there is nothing to confirm or to audit. */
+    call->sync.is_behind = false;
+    call->parsed.is_audited = false;
+    out.is_outdated = true;
+    return km_call_reply(call, &out.base);
+}
+
 /* Keeps existing data from moving to a key that a restore would not bring back. */
 static enum km_flow check_rewrap(struct km_call *call)
 {

@@ -13,6 +13,9 @@ void km_batch_use_keys(struct km_call *const *calls, size_t n);
 /* True if the authorized key use `call` has a built-in key and may run on a network thread. */
 bool km_use_is_quick(const struct km_call *call);
 
+/* Ends a key use if its CryptoRequest.token_version is not that of the resolved token. */
+enum km_flow km_use_check_token_version(struct km_call *call);
+
 /* Copies the call's parameter to `ret` for the back end, with a random IV if the request asks for
  * one. An HSM may replace that IV. `ret` borrows from the call. */
 enum km_flow km_iv_generate(struct km_call *call, Kmw__Mechanism *ret);

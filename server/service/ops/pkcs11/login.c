@@ -251,8 +251,45 @@ enum km_flow km_pin_check_user_type(struct km_call *call, uint64_t user_type)
     return KM_FLOW_CONTINUE;
 }
 
+/* Makes the request name the token with Login.token_label, if the caller sees exactly one. */
+static enum km_flow name_token(struct km_call *call)
+{
+    KM_CLEANUP(km_freep) struct km_token *tokens = NULL;
+    const struct km_token *found = NULL;
+    size_t n_found = 0;
+    size_t n = 0;
+
+    enum km_err err = km_store_tokens(call->service->store, &tokens, &n);
+    if (err)
+        return km_call_err(call, err, "reading the tokens");
+
+    for (size_t i = 0; i < n; i++) {
+        if (strcmp(tokens[i].label, call->in->login->token_label) == 0 &&
+            km_call_may_in_token(call, KM_OPERATION_TOKEN_SEE, &tokens[i])) {
+            found = &tokens[i];
+            n_found++;
+        }
+    }
+
+    /* The client then lists the tokens, which is audited if the policy hides this one. */
+    if (n_found != 1) {
+        const Kmw__LoginReply nothing = KMW__LOGIN_REPLY__INIT;
+
+        call->parsed.is_audited = false;
+        return km_call_reply(call, &nothing.base);
+    }
+
+    call->in->token = km_bytes(km_call_copy(call, found->id, KM_ID_LEN), KM_ID_LEN);
+    return call->in->token.data ? KM_FLOW_CONTINUE : km_call_no_memory(call);
+}
+
 static enum km_flow parse_login(struct km_call *call)
 {
+    if (call->in->login->token_label[0] != '\0' && call->context < KM_CONTEXT_BLOCKING)
+        return KM_FLOW_NEEDS_BLOCKING; /* there may be many tokens */
+    if (call->in->login->token_label[0] != '\0')
+        KM_STEP(name_token(call));
+
     if (call->in->login->user_type == CKU_SO)
         call->parsed.operation = KM_OPERATION_LOGIN_SO;
     return km_pin_check_user_type(call, call->in->login->user_type);
@@ -269,7 +306,10 @@ static enum km_flow execute_login(struct km_call *call)
     if (err)
         return km_call_err(call, err, "issuing the ticket");
 
-    return reply_ticket(call, in->user_type, &proof, km_call_time_ms(call));
+    enum km_flow flow = reply_ticket(call, in->user_type, &proof, km_call_time_ms(call));
+    if (call->out.result_case == KMW__REPLY__RESULT_LOGIN && in->token_label[0] != '\0')
+        call->out.login->token = call->in->token;
+    return flow;
 }
 
 KM_DEFINE_OP(km_op_login, km_effects_of_operation, .parse = parse_login, .execute = execute_login);

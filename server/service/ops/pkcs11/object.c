@@ -11,6 +11,7 @@
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 #include "server/service/objects/authorize.h"
+#include "server/service/objects/key_show.h"
 #include "server/service/objects/kmip_names.h"
 #include "server/service/objects/search.h"
 #include "server/service/ops/operations.h"
@@ -536,6 +537,10 @@ static enum km_flow execute_find(struct km_call *call)
         if (page.objects[i].policy_object.erase_ms != 0 && in->key_namespace[0] != '\0')
             call->out.objects->objects[i]->state = KMW__KEY_STATE__KEY_DESTROYED;
     }
+
+    if (in->show && page.n_objects == 1)
+        KM_STEP(km_show_found_key(call, in->show, page.objects[0].stored->id,
+                                  &call->out.objects->show));
 
     call->out.objects->more = page.has_more;
     return km_call_rv(call, CKR_OK, NULL);
