@@ -120,7 +120,7 @@ class Side:
     def start_server(self, command, environment, is_ready):
         """Returns the process, once is_ready() is true. Its children end with it."""
         with open(self.directory / "log", "ab") as log:
-            options = {"stdout": log, "stderr": log, "start_new_session": True}
+            options = {"stdout": log, "stderr": log, "process_group": 0}
             command = ["setpriv", "--pdeathsig", "KILL", *command]
             process = subprocess.Popen(command, env=environment, **options)
 

@@ -77,7 +77,7 @@ def request(*arguments, given=(), **options):
     return Request(*arguments, given=(*API, *given), **options)
 
 
-SIGN = request("POST transit/sign/ecdsa", {"input": INPUT, "prehashed": True})
+SIGN = request("POST transit/sign/ecdsa", {"input": INPUT})
 VERIFY = request("POST transit/verify/ecdsa", SIGN.body, takes=(SIGN, "signature"))
 ENCRYPT = request("POST transit/encrypt/aes", {"plaintext": INPUT})
 DECRYPT = request("POST transit/decrypt/aes", takes=(ENCRYPT, "ciphertext"))
