@@ -45,6 +45,8 @@ keymoot_agent_SOURCES = \
 	agent/vault/agent.h \
 	agent/vault/answer.c \
 	agent/vault/http.c \
+	agent/vault/key_cache.c \
+	agent/vault/key_cache.h \
 	agent/vault/kv.c \
 	agent/vault/kv.h \
 	agent/vault/kv_delete.c \
@@ -55,5 +57,6 @@ keymoot_agent_SOURCES = \
 	agent/vault/sys.c \
 	agent/vault/transit.c \
 	agent/vault/transit.h \
+	agent/vault/transit_cipher.c \
 	agent/vault/transit_key.c \
 	agent/vault/transit_sign.c

@@ -9,7 +9,6 @@
 #include "common/util/array.h"
 #include "common/util/try.h"
 
-#include <assert.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -57,6 +56,7 @@ static const struct {
     {KMW__REQUEST__OP_APPROVAL_REJECT, KMW__REPLY__RESULT_APPROVALS},
     {KMW__REQUEST__OP_BACKUP, KMW__REPLY__RESULT_BACKUP},
     {KMW__REQUEST__OP_BACKUP_DONE, KMW__REPLY__RESULT_BACKUP_DONE},
+    {KMW__REQUEST__OP_BATCH, KMW__REPLY__RESULT_BATCH},
     {KMW__REQUEST__OP_CLIENT_REGISTER, KMW__REPLY__RESULT_CLIENT_REGISTER},
     {KMW__REQUEST__OP_CLUSTER_STATUS, KMW__REPLY__RESULT_CLUSTER_STATUS},
     {KMW__REQUEST__OP_HSM_ADOPT, KMW__REPLY__RESULT_HSM_ADOPT},
@@ -253,28 +253,75 @@ static enum km_err check_reply(const Kmw__Request *request, const Kmw__Reply *re
     return KM_OK;
 }
 
-static enum km_err send_request(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
-                                struct km_error *error)
+/* Removes the shortcuts of a lookup, whose caller accepts the result with or without them. Returns
+ * false if it had none. */
+static bool drop_shortcuts(Kmw__Request *request)
 {
-    struct km_error causes = {0};
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    const size_t len = kmw__request__get_packed_size(request);
 
-    /* The reference stays with the texts of an earlier failure, which a success leaves alone. */
+    if (request->op_case == KMW__REQUEST__OP_KEY_LIST) {
+        Kmw__KeyList *list = request->key_list;
+
+        list->label_prefix.len = list->n_fingerprints = list->n_cka_ids = 0;
+        list->folds_directories = false;
+        list->show = NULL;
+    } else if (request->op_case == KMW__REQUEST__OP_KEY_SHOW) {
+        request->key_show->with_objects = false;
+        request->key_show->only_version = 0;
+    } else if (request->op_case == KMW__REQUEST__OP_OBJECT_FIND) {
+        request->object_find->show = NULL;
+    }
+
+    return kmw__request__get_packed_size(request) < len;
+}
+
+/* The reference stays with the texts of an earlier failure, which a success leaves alone. */
+static void forget_request(struct km_error *error)
+{
     if (error) {
         error->request.id = error->request.approval_id = 0;
         error->request.rule[0] = '\0';
     }
+}
 
-    enum km_err cause = km_client_try_call(client, request, true /* retryable */, &reply, &causes);
-    enum km_err err = cause ? describe_failure(cause, KM_ERROR_TEXT(&causes), error)
-                            : check_reply(request, reply, error);
+enum km_err cluster_accept_reply(const Kmw__Request *request, Kmw__Reply *reply, Kmw__Reply **ret,
+                                 struct km_error *error)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *owned = reply;
 
-    assert(err || reply);
-    if (err && error && (reply || cause == KM_ERR_UNDECIDED))
+    forget_request(error);
+
+    enum km_err err = check_reply(request, reply, error);
+    if (err && error)
         add_reference(request->id, error);
 
     if (!err && ret)
-        *ret = KM_TAKE(reply);
+        *ret = KM_TAKE(owned);
+    return err;
+}
+
+static enum km_err send_request(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
+                                struct km_error *error)
+{
+    struct km_error causes = {0};
+    Kmw__Reply *reply = NULL;
+
+    enum km_err cause = km_client_try_call(client, request, true /* retryable */, &reply, &causes);
+
+    /* A server of an earlier release refuses the fields that it does not know. */
+    if (!cause && reply->rv == CKR_FUNCTION_NOT_SUPPORTED && drop_shortcuts(request)) {
+        cluster_free_reply(&reply);
+        return send_request(client, request, ret, error);
+    }
+
+    if (!cause)
+        return cluster_accept_reply(request, reply, ret, error);
+
+    forget_request(error);
+
+    enum km_err err = describe_failure(cause, KM_ERROR_TEXT(&causes), error);
+    if (error && cause == KM_ERR_UNDECIDED)
+        add_reference(request->id, error);
     return err;
 }
 
@@ -298,10 +345,18 @@ enum km_err cluster_try_register(struct km_client *client, Kmw__Change *ret, str
 
     KM_TRY(cluster_try_call(client, &request, &reply, error));
 
-    ret->session = reply->client_register->session;
-    ret->history = reply->history;
-    ret->number = 1;
+    *ret = cluster_first_change(reply);
     return KM_OK;
+}
+
+Kmw__Change cluster_first_change(const Kmw__Reply *registration)
+{
+    Kmw__Change change = KMW__CHANGE__INIT;
+
+    change.session = registration->client_register->session;
+    change.history = registration->history;
+    change.number = 1;
+    return change;
 }
 
 bool cluster_is_same_error(const struct km_error *a, const struct km_error *b)

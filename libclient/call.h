@@ -53,6 +53,10 @@ bool cluster_is_workload(struct km_client *client);
 enum km_err cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                              struct km_error *error);
 
+/* Finishes cluster_try_call for a `request` that was sent inside another one. Takes `reply`. */
+enum km_err cluster_accept_reply(const Kmw__Request *request, Kmw__Reply *reply, Kmw__Reply **ret,
+                                 struct km_error *error);
+
 /* The type of cluster_try_call. */
 typedef enum km_err (*call_fn)(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                                struct km_error *error);
@@ -73,6 +77,9 @@ bool cluster_is_refusal(enum km_err err);
 /* Registers a client session, and fills `ret` for its first change. */
 enum km_err cluster_try_register(struct km_client *client, Kmw__Change *ret,
                                  struct km_error *error);
+
+/* Returns the number of the first change in the session that a ClientRegister has opened. */
+Kmw__Change cluster_first_change(const Kmw__Reply *registration);
 
 /* True if two errors have the same reason, apart from the request ids. */
 bool cluster_is_same_error(const struct km_error *a, const struct km_error *b);

@@ -7,6 +7,7 @@
 #include "common/pkcs11/secret_object.h"
 #include "common/util/array.h"
 #include "common/util/hex.h"
+#include "libclient/key_request.h"
 #include "libclient/key_template.h"
 
 #include <assert.h>
@@ -141,6 +142,16 @@ enum km_err key_try_find_at(const struct key_source *source, const struct key_se
     list.template_ = &template.message;
     list.by_key = selector->is_by_key;
     list.series = selector->series;
+    list.show = selector->show;
+    if (selector->label_prefix)
+        list.label_prefix = km_text_bytes(selector->label_prefix);
+    if (selector->n_fingerprints + selector->n_cka_ids <= KM_FIND_PAGE_MAX) {
+        list.fingerprints = selector->fingerprints;
+        list.n_fingerprints = selector->n_fingerprints;
+        list.cka_ids = selector->cka_ids;
+        list.n_cka_ids = selector->n_cka_ids;
+    }
+
     request.token = source->token;
     request.needs_private_keys = selector->needs_private_keys;
 
@@ -178,6 +189,19 @@ enum km_err key_try_find(struct login *login, const struct key_selector *selecto
                          struct key_list *ret, struct km_error *error)
 {
     return key_try_find_at(&(struct key_source){.login = login}, selector, ret, error);
+}
+
+const Kmw__KeyShowReply *key_list_get_show(const struct key_list *list, const Kmw__KeyInfo *key)
+{
+    for (size_t i = 0; i < list->n_replies && key->class_ != CKO_PUBLIC_KEY; i++) {
+        const Kmw__KeyListReply *page = list->replies[i]->key_list;
+
+        for (size_t j = 0; j < page->n_keys; j++)
+            if (page->keys[j] == key && key_show_is_complete(page->show))
+                return page->show;
+    }
+
+    return NULL;
 }
 
 ProtobufCBinaryData key_name_of(const Kmw__KeyInfo *key)

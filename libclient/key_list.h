@@ -19,12 +19,20 @@ struct key_selector {
     bool wants_secrets;      /* instead of keys */
     bool needs_private_keys; /* as in kmw.Request */
     bool prefers_waiting;    /* key_resolve prefers a key that waits to be erased */
-    bool skips_fingerprints; /* and cut labels, for which key_match lists the whole token */
+    bool skips_fingerprints; /* and cut labels, for which the whole token is searched */
     bool keeps_public_key;   /* key_resolve does not take a public key's object id for its pair */
     bool has_id_in_uri;      /* set by key_match */
 
     ProtobufCBinaryData series;      /* as in kmw.KeyList */
     ProtobufCBinaryData label_bytes; /* CKA_LABEL, instead of `label` */
+
+    /* The shortcuts of kmw.KeyList. The result may have other objects too, so check each one. */
+    const char *label_prefix;
+    ProtobufCBinaryData *fingerprints;
+    size_t n_fingerprints;
+    ProtobufCBinaryData *cka_ids;
+    size_t n_cka_ids;
+    Kmw__KeyShow *show; /* see key_list_get_show */
 };
 
 struct key_list {
@@ -61,6 +69,10 @@ struct key_source {
 /* As key_try_find, from any source. */
 enum km_err key_try_find_at(const struct key_source *source, const struct key_selector *selector,
                             struct key_list *ret, struct km_error *error);
+
+/* Returns the description (borrowed) that came with `key` of `list` because of key_selector.show,
+ * or NULL. It has `key` and at least one version. */
+const Kmw__KeyShowReply *key_list_get_show(const struct key_list *list, const Kmw__KeyInfo *key);
 
 /* Returns the key's label or, if it has none, that of its certificate (borrowed). */
 ProtobufCBinaryData key_name_of(const Kmw__KeyInfo *key);

@@ -167,7 +167,11 @@ static enum km_err match_hex(const struct key_source *source, struct key_selecto
     if (list->n == 0 && len == OBJECT_ID_LEN && !selector->skips_fingerprints) {
         other.object = NULL;
         other.fingerprint = name;
-        KM_TRY(find_named(source, other, name, list, error));
+
+        struct key_selector search = other;
+        search.fingerprints = &(ProtobufCBinaryData){len, value};
+        search.n_fingerprints = 1;
+        KM_TRY(find_named(source, search, name, list, error));
     }
 
     if (list->n > 0)
@@ -289,12 +293,14 @@ static enum km_err complete_pair(const struct key_source *source,
                                  const struct key_selector *selector, struct key_list *list,
                                  struct km_error *error)
 {
-    const struct key_selector all = {.needs_private_keys = selector->needs_private_keys};
-    const Kmw__KeyInfo *half = list->keys[0];
+    Kmw__KeyInfo *half = list->keys[0];
+    const struct key_selector copies = {.needs_private_keys = selector->needs_private_keys,
+                                        .fingerprints = &half->fingerprint,
+                                        .n_fingerprints = 1};
     KM_CLEANUP(key_list_free) struct key_list found = {0};
     size_t n = 0;
 
-    KM_TRY(key_try_find_at(source, &all, &found, error));
+    KM_TRY(key_try_find_at(source, &copies, &found, error));
 
     for (size_t i = 0; i < found.n; i++)
         if (found.keys[i]->class_ == CKO_PRIVATE_KEY && half->fingerprint.len > 0 &&
@@ -375,13 +381,15 @@ enum km_err key_resolve_object(struct login *login, struct key_selector selector
     struct km_error other = {0};
 
     for (size_t i = 0; i < n; i++) {
-        enum km_err err = login_try_find(login, classes[i], name, ret_reply, ret, error);
+        enum km_err err =
+            login_try_find_and_show(login, classes[i], name, selector.show, ret_reply, ret, error);
 
         if (error->rv != CKR_OBJECT_HANDLE_INVALID)
             return err;
     }
 
     selector.needs_private_keys = true;
+    selector.show = NULL;
 
     enum km_err err = key_resolve(login, &selector, &list, &other);
     if (err != KM_OK && other.rv != CKR_OBJECT_HANDLE_INVALID) {

@@ -8,11 +8,6 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 
-#include <sodium.h>
-#include <string.h>
-
-#define GCM_IV_LEN 12
-
 Kmw__Key key_reference(ProtobufCBinaryData id, uint32_t version)
 {
     Kmw__Key key = KMW__KEY__INIT;
@@ -22,19 +17,22 @@ Kmw__Key key_reference(ProtobufCBinaryData id, uint32_t version)
     return key;
 }
 
-static enum km_err show(struct login *login, Kmw__Key key, uint64_t min_index, Kmw__Reply **ret,
-                        struct km_error *error)
+bool key_show_is_complete(const Kmw__KeyShowReply *show)
 {
-    Kmw__KeyShow body = KMW__KEY_SHOW__INIT;
+    return show && show->key && show->n_versions > 0;
+}
+
+enum km_err key_request_show_as(struct login *login, Kmw__KeyShow body, bool is_confirmed,
+                                Kmw__Reply **ret, struct km_error *error)
+{
     Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-    body.key = &key;
-    request.min_index = min_index;
+    request.min_index = is_confirmed ? UINT64_MAX : 0;
 
     KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
 
-    if (!reply->key_show->key || reply->key_show->n_versions == 0)
+    if (!key_show_is_complete(reply->key_show))
         return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 
     *ret = KM_TAKE(reply);
@@ -44,13 +42,19 @@ static enum km_err show(struct login *login, Kmw__Key key, uint64_t min_index, K
 enum km_err key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **ret,
                              struct km_error *error)
 {
-    return show(login, key, 0 /* min_index */, ret, error);
+    Kmw__KeyShow body = KMW__KEY_SHOW__INIT;
+
+    body.key = &key;
+    return key_request_show_as(login, body, false /* is_confirmed */, ret, error);
 }
 
-enum km_err key_request_show_confirmed(struct login *login, Kmw__Key key, Kmw__Reply **ret,
-                                       struct km_error *error)
+Kmw__KeyShow key_show_for_signing(Kmw__Key *key)
 {
-    return show(login, key, UINT64_MAX /* min_index: catch up with the leader */, ret, error);
+    Kmw__KeyShow body = KMW__KEY_SHOW__INIT;
+
+    body.key = key;
+    body.with_objects = true;
+    return body;
 }
 
 const Kmw__KeyInfo *key_find_version(const Kmw__KeyShowReply *show, uint32_t number)
@@ -106,10 +110,6 @@ enum km_err key_request_use(struct login *login, Kmw__CryptoRequest *body, bool 
 {
     Kmw__Request request = km_request_of(&body->base);
 
-    /* SLH-DSA takes seconds, so give one server all the time instead of retrying on another. */
-    if (body->mechanism->type == CKM_SLH_DSA)
-        request.timeout_ms = UINT32_MAX;
-
     request.needs_hsm = needs_hsm;
     return login_try_call(login, &request, false /* is_change */, ret, error);
 }
@@ -118,26 +118,12 @@ enum km_err key_request_gcm(struct login *login, struct wrapping_key *wrapping,
                             const ProtobufCBinaryData *iv, ProtobufCBinaryData data,
                             Kmw__Reply **ret, struct km_error *error)
 {
-    Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
-    Kmw__CryptoRequest body = KMW__CRYPTO_REQUEST__INIT;
-    uint8_t zeros[GCM_IV_LEN] = {0}; /* gives the length of the IV to generate */
+    struct key_use use;
 
-    mechanism.type = CKM_AES_GCM;
-    mechanism.iv = iv ? *iv : km_bytes(zeros, sizeof(zeros));
-    mechanism.generate_iv = !iv;
-    mechanism.aad = wrapping->aad;
-    mechanism.tag_bits = 8 * WRAPPED_KEY_TAG_LEN;
+    key_use_init_gcm(&use, login, wrapping, iv, data);
+    KM_TRY(key_use_finish(&use, ret, error));
 
-    body.operation =
-        iv ? KMW__CRYPTO_REQUEST__OPERATION__DECRYPT : KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
-    body.key = &wrapping->key;
-    body.mechanism = &mechanism;
-    body.data = data;
-    body.rewrap = wrapping->rewrap;
-
-    KM_TRY(key_request_use(login, &body, wrapping->needs_hsm, ret, error));
-    if (wrapping->key.version == 0)
-        wrapping->key.version = (*ret)->use->key_version;
+    wrapping->key.version = use.key.version;
     return KM_OK;
 }
 
@@ -145,48 +131,22 @@ enum km_err key_request_wrap(struct login *login, struct wrapping_key *wrapping,
                              const struct km_secret *data_key, struct wrapped_key *ret,
                              struct km_error *error)
 {
-    ProtobufCBinaryData data = km_bytes(data_key->data, data_key->len);
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    struct key_use use;
 
-    KM_TRY(key_request_gcm(login, wrapping, NULL /* iv */, data, &reply, error));
+    key_use_init_gcm(&use, login, wrapping, NULL /* iv */, km_bytes(data_key->data, data_key->len));
+    KM_TRY(key_use_finish_wrap(&use, ret, error));
 
-    ProtobufCBinaryData result = reply->use->data;
-    size_t iv_len = result.len - sizeof(ret->ciphertext);
-    if ((iv_len != GCM_IV_LEN && iv_len != sizeof(ret->iv)) ||
-        reply->use->key_version != wrapping->key.version)
-        return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
-
-    *ret = (struct wrapped_key){.iv_len = (uint8_t)iv_len};
-    memcpy(ret->iv, result.data, iv_len);
-    memcpy(ret->ciphertext, result.data + iv_len, sizeof(ret->ciphertext));
+    wrapping->key.version = use.key.version;
     return KM_OK;
 }
 
-enum km_err key_request_unwrap(struct login *login, struct wrapping_key *wrapping,
+enum km_err key_request_unwrap(struct login *login, const struct wrapping_key *wrapping,
                                const struct wrapped_key *wrapped, struct km_secret *data_key,
                                struct km_error *error)
 {
-    ProtobufCBinaryData iv = km_bytes(wrapped->iv, wrapped->iv_len);
-    ProtobufCBinaryData data = km_bytes(wrapped->ciphertext, sizeof(wrapped->ciphertext));
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    struct key_use use;
 
-    /* The tag does not cover the padding. */
-    if ((iv.len != GCM_IV_LEN && iv.len != sizeof(wrapped->iv)) ||
-        !sodium_is_zero(iv.data + iv.len, sizeof(wrapped->iv) - iv.len)) {
-        km_fail_rv(error, CKR_ENCRYPTED_DATA_INVALID,
-                   "the ciphertext is damaged, or is from another version of keymoot");
-        return KM_ERR_CORRUPT;
-    }
+    KM_TRY(key_use_init_unwrap(&use, login, wrapping, wrapped, error));
 
-    KM_TRY(key_request_gcm(login, wrapping, &iv, data, &reply, error));
-
-    ProtobufCBinaryData result = reply->use->data;
-    bool is_valid = result.len == data_key->len && reply->use->key_version == wrapping->key.version;
-    if (is_valid)
-        memcpy(data_key->data, result.data, result.len);
-    km_wipe(result.data, result.len);
-    if (!is_valid)
-        return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
-
-    return KM_OK;
+    return key_use_finish_unwrap(&use, data_key, error);
 }

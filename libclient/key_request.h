@@ -6,9 +6,7 @@
  */
 #pragma once
 
-#include "common/util/secret.h"
-#include "libclient/login.h"
-#include "libclient/wrapped_key.h"
+#include "libclient/key_use.h"
 
 /* Returns a reference to a version (0: none is selected) of the key that the object or series `id`
  * belongs to. It borrows `id`. */
@@ -18,9 +16,17 @@ Kmw__Key key_reference(ProtobufCBinaryData id, uint32_t version);
 enum km_err key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **ret,
                              struct km_error *error);
 
-/* Likewise, but the server first catches up with the leader. Use it before refusing a version. */
-enum km_err key_request_show_confirmed(struct login *login, Kmw__Key key, Kmw__Reply **ret,
-                                       struct km_error *error);
+/* Likewise for any `body`. If `is_confirmed`, the server first catches up with the leader. Use that
+ * before refusing a version. */
+enum km_err key_request_show_as(struct login *login, Kmw__KeyShow body, bool is_confirmed,
+                                Kmw__Reply **ret, struct km_error *error);
+
+/* Returns a request whose versions signer_try_open can open without a further one. It borrows
+ * `key`, which is NULL in a search. */
+Kmw__KeyShow key_show_for_signing(Kmw__Key *key);
+
+/* True if `show`, which may be NULL, has `key` and at least one version. */
+bool key_show_is_complete(const Kmw__KeyShowReply *show);
 
 /* Returns version `number` (borrowed), or NULL if it does not exist or is destroyed. */
 const Kmw__KeyInfo *key_find_version(const Kmw__KeyShowReply *show, uint32_t number);
@@ -38,14 +44,6 @@ enum km_err key_request_use(struct login *login, Kmw__CryptoRequest *body, bool 
 enum km_err key_request_destroy(struct login *login, Kmw__Key key, bool cancels,
                                 uint64_t *ret_erase_ms, struct km_error *error);
 
-/* The AES key that protects a data key. All data is borrowed. */
-struct wrapping_key {
-    Kmw__Key key;   /* if it selects no version, a request sets the one that was used */
-    bool needs_hsm; /* as in kmw.Request */
-    ProtobufCBinaryData aad;
-    Kmw__Rewrap *rewrap; /* NULL, unless an encryption replaces an existing ciphertext */
-};
-
 /* Lets the cluster decrypt `data` with AES-GCM and `iv`, or encrypt it if `iv` is NULL. The reply
  * has `use`. */
 enum km_err key_request_gcm(struct login *login, struct wrapping_key *wrapping,
@@ -60,6 +58,6 @@ enum km_err key_request_wrap(struct login *login, struct wrapping_key *wrapping,
 
 /* Lets the cluster decrypt `wrapped` into `data_key`, which has DATA_KEY_LEN bytes. If `wrapped` is
  * malformed, fails with CKR_ENCRYPTED_DATA_INVALID in error->rv. */
-enum km_err key_request_unwrap(struct login *login, struct wrapping_key *wrapping,
+enum km_err key_request_unwrap(struct login *login, const struct wrapping_key *wrapping,
                                const struct wrapped_key *wrapped, struct km_secret *data_key,
                                struct km_error *error);

@@ -13,6 +13,8 @@ libclient_libkmclient_a_SOURCES = \
 	libclient/key_request.h \
 	libclient/key_template.c \
 	libclient/key_template.h \
+	libclient/key_use.c \
+	libclient/key_use.h \
 	libclient/kmip_client.c \
 	libclient/kmip_client.h \
 	libclient/login.c \

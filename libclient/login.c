@@ -15,6 +15,7 @@
 #include "common/wire/tls.h"
 #include "libclient/key_template.h"
 
+#include <assert.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>
@@ -22,6 +23,7 @@
 #include <sys/stat.h>
 
 #define TICKET_MAX 1024
+#define ENVELOPE_MAX 256 /* bytes that km_client_pack adds to a request */
 
 /* What a request needs to work in the token. */
 struct access {
@@ -29,6 +31,12 @@ struct access {
     uint8_t token[TOKEN_ID_LEN];
     uint8_t ticket[TICKET_MAX];
     size_t ticket_len;
+};
+
+/* A request that is sent inside the login, if there has to be one. */
+struct next_request {
+    Kmw__Request *request; /* NULL: none */
+    Kmw__Reply *reply;     /* NULL: it has not been answered */
 };
 
 struct login {
@@ -150,30 +158,61 @@ void login_trust_all_keys(struct login *login)
 
 /* --- logging in; the caller holds the lock --- */
 
-static enum km_err send_pin(struct login *login, struct access *access, struct km_error *error)
+/* Sends `body` with the PIN. access->ticket_len stays 0 if a login by label finds no token. */
+static enum km_err send_pin(struct login *login, Kmw__Login body, struct access *access,
+                            Kmw__Reply **ret_next, struct km_error *error)
 {
-    Kmw__Login body = KMW__LOGIN__INIT;
     Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    const bool is_by_label = body.token_label[0] != '\0';
 
     body.user_type = CKU_USER;
     body.pin = km_bytes(login->pin.data, login->pin.len);
-    request.token = km_bytes(access->token, sizeof(access->token));
+    if (!is_by_label)
+        request.token = km_bytes(access->token, sizeof(access->token));
 
     enum km_err err = cluster_try_call(login->client, &request, &reply, error);
     if (err != KM_OK) {
         login->is_pin_refused = error->rv == CKR_PIN_INCORRECT;
-        km_error_amend(error, "cannot log in to token '%s': %s", login->label, error->cause);
+        if (!is_by_label || cluster_is_refusal(err))
+            km_error_amend(error, "cannot log in to token '%s': %s", login->label, error->cause);
         return err;
     }
 
     const ProtobufCBinaryData ticket = reply->login->ticket;
+    if (is_by_label && reply->login->token.len != TOKEN_ID_LEN)
+        return KM_OK;
     if (ticket.len == 0 || ticket.len > sizeof(access->ticket))
         return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
+
+    if (is_by_label) {
+        memcpy(access->token, reply->login->token.data, TOKEN_ID_LEN);
+        *ret_next = km_client_unpack(&reply->login->next_reply);
+    }
 
     access->ticket_len = ticket.len;
     memcpy(access->ticket, ticket.data, ticket.len);
     km_wipe(ticket.data, ticket.len);
+    return KM_OK;
+}
+
+/* Finds the token, logs in and runs `next` in one round trip. If access->ticket_len is 0 after
+ * success, the server is too old for that, or the label is not that of one token. */
+static enum km_err log_in_by_label(struct login *login, struct next_request *next,
+                                   struct access *access, struct km_error *error)
+{
+    Kmw__Login body = KMW__LOGIN__INIT;
+
+    body.token_label = (char *)login->label;
+    if (next->request && km_client_pack(login->client, next->request, &body.next_request) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    enum km_err err = send_pin(login, body, access, &next->reply, error);
+    free(body.next_request.data);
+    if (error->rv != CKR_FUNCTION_NOT_SUPPORTED)
+        return err;
+
+    *error = (struct km_error){0};
     return KM_OK;
 }
 
@@ -192,10 +231,11 @@ static enum km_err get_ticket(struct login *login, const Kmw__TokenInfo *token,
                        "ask an officer to add the token to its without_pin, or use --pin-file",
                        login->label);
 
-    return send_pin(login, access, error);
+    return send_pin(login, (Kmw__Login)KMW__LOGIN__INIT, access, NULL /* ret_next */, error);
 }
 
-static enum km_err log_in(struct login *login, struct access *ret, struct km_error *error)
+static enum km_err log_in(struct login *login, struct next_request *next, struct access *ret,
+                          struct km_error *error)
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *list = NULL;
     Kmw__TokenInfo *token = NULL;
@@ -209,6 +249,12 @@ static enum km_err log_in(struct login *login, struct access *ret, struct km_err
                        "token '%s' has refused the PIN" KM_REMEDY "correct the PIN file",
                        login->label);
 
+    /* Only the list of tokens tells whether a workload needs its PIN. */
+    if (login->has_pin && login->label[0] != '\0' && !cluster_is_workload(login->client))
+        KM_TRY(log_in_by_label(login, next, ret, error));
+    if (ret->ticket_len > 0)
+        return KM_OK;
+
     KM_TRY(call_find_token(login->client, login->label, &list, &token, error));
 
     memcpy(ret->token, token->id.data, sizeof(ret->token));
@@ -217,7 +263,8 @@ static enum km_err log_in(struct login *login, struct access *ret, struct km_err
 
 /* Replaces `access`, which is zeroed or no longer valid. Threads that waited for an attempt share
  * its failure, so that an outage costs each of them one timeout. */
-static enum km_err renew_access(struct login *login, struct access *access, struct km_error *error)
+static enum km_err renew_access(struct login *login, struct next_request *next,
+                                struct access *access, struct km_error *error)
 {
     uint64_t n_before = login->n_attempts;
 
@@ -228,7 +275,7 @@ static enum km_err renew_access(struct login *login, struct access *access, stru
     bool has_just_failed = login->n_attempts != n_before && login->err != KM_OK;
     if (login->access.attempt == 0 && !has_just_failed) {
         login->error = (struct km_error){0};
-        login->err = log_in(login, &login->access, &login->error);
+        login->err = log_in(login, next, &login->access, &login->error);
         login->n_attempts++;
         login->access.attempt = login->err == KM_OK ? login->n_attempts : 0;
     }
@@ -251,8 +298,13 @@ static bool has_lost_access(CK_RV rv)
     return rv == CKR_USER_NOT_LOGGED_IN || rv == CKR_TOKEN_NOT_PRESENT;
 }
 
-static enum km_err send_request(struct login *login, struct access *access, Kmw__Request *request,
-                                Kmw__Reply **ret, struct km_error *error)
+static bool is_not_enrolled(const char *rule)
+{
+    return strcmp(rule, KM_RULE_NOT_ENROLLED) == 0;
+}
+
+/* The request then borrows from `access`. */
+static void address_request(const struct login *login, struct access *access, Kmw__Request *request)
 {
     request->token = km_bytes(access->token, sizeof(access->token));
     request->ticket = km_bytes(access->ticket, access->ticket_len);
@@ -262,7 +314,12 @@ static enum km_err send_request(struct login *login, struct access *access, Kmw_
     if (request->op_case == KMW__REQUEST__OP_USE ||
         request->op_case == KMW__REQUEST__OP_OBJECT_FIND)
         request->needs_private_keys = !login->trusts_all_keys;
+}
 
+static enum km_err send_request(struct login *login, struct access *access, Kmw__Request *request,
+                                Kmw__Reply **ret, struct km_error *error)
+{
+    address_request(login, access, request);
     error->rv = CKR_OK;
 
     enum km_err err = cluster_try_call(login->client, request, ret, error);
@@ -303,37 +360,68 @@ static enum km_err register_session(struct login *login, struct access *access, 
 
     KM_TRY(send_request(login, access, &request, &reply, error));
 
-    kmw__change__init(ret);
-    ret->session = reply->client_register->session;
-    ret->history = reply->history;
-    ret->number = 1;
+    *ret = cluster_first_change(reply);
     return KM_OK;
+}
+
+/* Returns what a login can run for `request`: itself, the `registration` that it needs, or NULL. */
+static Kmw__Request *choose_next_request(Kmw__Request *request, bool is_change,
+                                         Kmw__Request *registration)
+{
+    bool is_lookup = request->op_case == KMW__REQUEST__OP_KEY_LIST ||
+                     request->op_case == KMW__REQUEST__OP_KEY_SHOW ||
+                     request->op_case == KMW__REQUEST__OP_OBJECT_FIND;
+
+    if (kmip_client || call_hooks.is_dry_run_due)
+        return NULL;
+    if (is_change)
+        return request->change ? NULL : registration;
+    return is_lookup ? request : NULL;
 }
 
 /* `change` is NULL unless the request is one. It is registered if the request has no number yet. */
 static enum km_err log_in_and_send(struct login *login, Kmw__Request *request, Kmw__Change *change,
                                    Kmw__Reply **ret, struct km_error *error)
 {
+    Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
+    Kmw__Request registration = km_request_of(&body.base);
+    struct next_request next = {choose_next_request(request, change, &registration), NULL};
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *registered = NULL;
     struct access access = {0};
 
+    address_request(login, &access, request);
     error->rv = CKR_OK;
 
-    enum km_err err = renew_access(login, &access, error);
+    enum km_err err = renew_access(login, &next, &access, error);
     if (err != KM_OK)
         error->rv = CKR_OK; /* it is not the result of `request` */
 
+    if (err == KM_OK && change && next.reply) {
+        err = cluster_accept_reply(&registration, KM_TAKE(next.reply), &registered, error);
+        error->rv = CKR_OK; /* likewise */
+    }
+
     if (err == KM_OK && change && !request->change) {
-        err = register_session(login, &access, change, error);
+        if (registered)
+            *change = cluster_first_change(registered);
+        else
+            err = register_session(login, &access, change, error);
         if (err == KM_OK)
             request->change = change;
     }
 
-    if (err == KM_OK)
+    if (err == KM_OK && next.reply)
+        err = cluster_accept_reply(request, KM_TAKE(next.reply), ret, error);
+    else if (err == KM_OK)
         err = send_request(login, &access, request, ret, error);
 
     /* A change keeps its number, because it may have been made before the login ended. */
     if (has_lost_access(error->rv) && (!change || request->change)) {
-        err = renew_access(login, &access, error);
+        /* After a restore, or in a new token with this label, a version means something else. */
+        if (request->op_case == KMW__REQUEST__OP_USE && request->use->token_version != 0)
+            request->use->token_version = UINT64_MAX;
+
+        err = renew_access(login, &(struct next_request){}, &access, error);
         if (err == KM_OK)
             err = send_request(login, &access, request, ret, error);
     }
@@ -370,7 +458,7 @@ enum km_err login_try_call(struct login *login, Kmw__Request *request, bool is_c
     enum km_err err = log_in_and_send(login, request, change, ret, error);
 
     /* This refusal is definite only if the cluster also refuses a new certificate. */
-    if (err && login->hooks.renew && strcmp(error->request.rule, KM_RULE_NOT_ENROLLED) == 0) {
+    if (err && login->hooks.renew && is_not_enrolled(error->request.rule)) {
         err = as_failure_to_renew(login->hooks.renew());
         if (err == KM_OK) {
             km_client_reload_certificates(login->client, false /* may_change_identity */);
@@ -389,11 +477,80 @@ enum km_err login_try_call(struct login *login, Kmw__Request *request, bool is_c
     return err;
 }
 
+/* Returns false if the request does not fit into a batch. */
+static bool pack_member(struct login *login, struct access *access, Kmw__Request *request,
+                        ProtobufCBinaryData *ret)
+{
+    address_request(login, access, request);
+
+    bool is_packed =
+        request->timeout_ms == 0 &&
+        kmw__request__get_packed_size(request) < KM_BATCH_ENTRY_LEN_MAX - ENVELOPE_MAX &&
+        km_client_pack(login->client, request, ret) == KM_OK;
+
+    request->token = request->ticket = (ProtobufCBinaryData){0};
+    return is_packed;
+}
+
+/* Returns NULL for a member that must be sent again, as after a new login or certificate. */
+static Kmw__Reply *unpack_member(const ProtobufCBinaryData *message)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = km_client_unpack(message);
+
+    if (!reply || has_lost_access(reply->rv) || is_not_enrolled(reply->rule))
+        return NULL;
+    return KM_TAKE(reply);
+}
+
+void login_send_batch(struct login *login, Kmw__Request *const *requests, size_t n,
+                      Kmw__Reply **ret)
+{
+    ProtobufCBinaryData messages[KM_LONG_BATCH_MAX];
+    size_t positions[KM_LONG_BATCH_MAX];
+    Kmw__Batch batch = KMW__BATCH__INIT;
+    Kmw__Request request = km_request_of(&batch.base);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    struct km_error ignored = {0};
+    struct access access = {0};
+
+    assert(n <= KM_LONG_BATCH_MAX);
+    if (renew_access(login, &(struct next_request){}, &access, &ignored) != KM_OK)
+        return;
+
+    batch.is_for_one_caller = true;
+    batch.messages = messages;
+    for (size_t i = 0; i < n; i++) {
+        request.needs_hsm |= requests[i]->needs_hsm;
+        if (pack_member(login, &access, requests[i], &messages[batch.n_messages]))
+            positions[batch.n_messages++] = i;
+    }
+
+    if (batch.n_messages > 0 && cluster_try_call(login->client, &request, &reply, NULL) == KM_OK) {
+        for (size_t i = 0; i < reply->batch->n_messages; i++) {
+            if (i < batch.n_messages)
+                ret[positions[i]] = unpack_member(&reply->batch->messages[i]);
+            km_wipe(reply->batch->messages[i].data, reply->batch->messages[i].len);
+        }
+    }
+
+    for (size_t i = 0; i < batch.n_messages; i++) {
+        km_wipe(messages[i].data, messages[i].len);
+        free(messages[i].data);
+    }
+
+    km_wipe(&access, sizeof(access));
+}
+
+uint64_t login_get_generation(const struct login *login)
+{
+    return login->n_attempts;
+}
+
 enum km_err login_try_read_at(struct login *login, struct km_client *client, Kmw__Request *request,
                               Kmw__Reply **ret, struct km_error *error)
 {
     struct access access = {0};
-    enum km_err err = renew_access(login, &access, error);
+    enum km_err err = renew_access(login, &(struct next_request){}, &access, error);
 
     request->token = km_bytes(access.token, sizeof(access.token));
     request->ticket = km_bytes(access.ticket, access.ticket_len);
@@ -412,8 +569,8 @@ bool login_is_unavailable(const struct km_error *error)
 
 /* Adds `class` to `template`. Errors call the object `label`. */
 static enum km_err find_one(struct login *login, uint64_t class, struct key_template *template,
-                            const char *label, Kmw__Reply **ret_reply, Kmw__Object **ret,
-                            struct km_error *error)
+                            const char *label, Kmw__KeyShow *show, Kmw__Reply **ret_reply,
+                            Kmw__Object **ret, struct km_error *error)
 {
     Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
     Kmw__Request request = km_request_of(&body.base);
@@ -421,6 +578,7 @@ static enum km_err find_one(struct login *login, uint64_t class, struct key_temp
 
     key_template_add_ulong(template, CKA_CLASS, class);
     body.template_ = &template->message;
+    body.show = show;
     body.max = 2; /* enough to see that the label is ambiguous */
 
     KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
@@ -450,11 +608,18 @@ static enum km_err find_one(struct login *login, uint64_t class, struct key_temp
 enum km_err login_try_find(struct login *login, uint64_t class, const char *label,
                            Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error)
 {
+    return login_try_find_and_show(login, class, label, NULL /* show */, ret_reply, ret, error);
+}
+
+enum km_err login_try_find_and_show(struct login *login, uint64_t class, const char *label,
+                                    Kmw__KeyShow *show, Kmw__Reply **ret_reply, Kmw__Object **ret,
+                                    struct km_error *error)
+{
     struct key_template template;
 
     key_template_init(&template);
     key_template_add(&template, CKA_LABEL, label, strlen(label));
-    return find_one(login, class, &template, label, ret_reply, ret, error);
+    return find_one(login, class, &template, label, show, ret_reply, ret, error);
 }
 
 enum km_err login_try_find_key(struct login *login, const Kmw__KeyInfo *key, const char *name,
@@ -465,5 +630,5 @@ enum km_err login_try_find_key(struct login *login, const Kmw__KeyInfo *key, con
     key_template_init(&template);
     key_template_add(&template, CKA_LABEL, key->label.data, key->label.len);
     key_template_add(&template, CKA_ID, key->cka_id.data, key->cka_id.len);
-    return find_one(login, key->class_, &template, name, ret_reply, ret, error);
+    return find_one(login, key->class_, &template, name, NULL /* show */, ret_reply, ret, error);
 }

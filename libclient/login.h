@@ -61,6 +61,14 @@ void login_trust_all_keys(struct login *login);
 enum km_err login_try_call(struct login *login, Kmw__Request *request, bool is_change,
                            Kmw__Reply **ret, struct km_error *error);
 
+/* Sends up to KM_LONG_BATCH_MAX key uses in one round trip. Sets the NULL `ret[i]` to the reply to
+ * `requests[i]`, for cluster_accept_reply. If it stays NULL, send that request on its own. */
+void login_send_batch(struct login *login, Kmw__Request *const *requests, size_t n,
+                      Kmw__Reply **ret);
+
+/* Returns a number that changes with each new login, after which the token may be another one. */
+uint64_t login_get_generation(const struct login *login);
+
 /* True if this thread has made a change, or sent one whose outcome is unknown, since it last called
  * this function. A front end must then not report a plain failure. */
 bool login_may_have_changed(void);
@@ -84,6 +92,12 @@ bool login_is_unavailable(const struct km_error *error);
 enum km_err login_try_find(struct login *login, uint64_t class, const char *label,
                            Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error);
 
-/* Likewise for the object with the class, label and CKA_ID of `key`, which errors call `name`. */
+/* Likewise, with `show` as in kmw.ObjectFind. */
+enum km_err login_try_find_and_show(struct login *login, uint64_t class, const char *label,
+                                    Kmw__KeyShow *show, Kmw__Reply **ret_reply, Kmw__Object **ret,
+                                    struct km_error *error);
+
+/* As login_try_find, for the object with the class, label and CKA_ID of `key`, which errors call
+ * `name`. */
 enum km_err login_try_find_key(struct login *login, const Kmw__KeyInfo *key, const char *name,
                                Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error);

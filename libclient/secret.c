@@ -208,8 +208,8 @@ static void keep_one_entry_per_name(struct secret_list *list)
     list->n = n;
 }
 
-enum km_err secret_list(struct login *login, const char *prefix, struct secret_list *ret,
-                        struct km_error *error)
+enum km_err secret_list(struct login *login, const char *prefix, bool folds_directories,
+                        struct secret_list *ret, struct km_error *error)
 {
     struct key_template template;
     Kmw__KeyList body = KMW__KEY_LIST__INIT;
@@ -222,6 +222,8 @@ enum km_err secret_list(struct login *login, const char *prefix, struct secret_l
     key_template_add_bool(&template, CKA_KEYMOOT_SECRET, true);
 
     body.template_ = &template.message;
+    body.label_prefix = km_text_bytes(prefix);
+    body.folds_directories = folds_directories;
 
     do {
         KM_CLEANUP(cluster_free_reply) Kmw__Reply *previous = KM_TAKE(page);

@@ -74,9 +74,11 @@ struct secret_list {
 };
 
 /* Lists the visible secrets whose names begin with `prefix`, which may be empty, including
- * those that wait to be erased. An empty list is no error. Free `ret` with secret_list_fini. */
-enum km_err secret_list(struct login *login, const char *prefix, struct secret_list *ret,
-                        struct km_error *error) KM_CHECKED;
+ * those that wait to be erased. An empty list is no error. With `folds_directories`, of the names
+ * with a slash after `prefix` only enough are sure to be listed to show each subdirectory. Free
+ * `ret` with secret_list_fini. */
+enum km_err secret_list(struct login *login, const char *prefix, bool folds_directories,
+                        struct secret_list *ret, struct km_error *error) KM_CHECKED;
 
 /* Frees the entries and leaves `list` empty. */
 void secret_list_fini(struct secret_list *list);

@@ -55,9 +55,11 @@ enum km_err signer_try_open(struct login *login, const Kmw__KeyInfo *version, st
 {
     *ret = (struct signer){.login = login, .version = version};
 
-    KM_TRY(key_request_get(login, key_reference(version->id, 0 /* version */), &ret->reply, error));
+    if (!version->object)
+        KM_TRY(key_request_get(login, key_reference(version->id, 0 /* version */), &ret->reply,
+                               error));
 
-    ret->object = ret->reply->objects->objects[0];
+    ret->object = version->object ? version->object : ret->reply->objects->objects[0];
     if (version->class_ == CKO_SECRET_KEY)
         return KM_OK;
 
@@ -253,56 +255,62 @@ static size_t encode_digest_info(const EVP_MD *md, ProtobufCBinaryData hash, uin
     return len > 0 ? (size_t)len : 0;
 }
 
-/* Verifies `mac`, or signs if that is NULL. */
-static enum km_err sign_or_verify(const struct signer *signer, ProtobufCBinaryData input,
-                                  const ProtobufCBinaryData *mac, Kmw__Reply **ret,
-                                  struct km_error *error)
+void signer_request_fini(struct signer_request *request)
+{
+    key_use_abandon(&request->use);
+    OPENSSL_free(KM_TAKE(request->digest_info));
+}
+
+enum km_err signer_begin(const struct signer *signer, ProtobufCBinaryData input,
+                         const ProtobufCBinaryData *mac, struct signer_request *ret,
+                         struct km_error *error)
 {
     const struct km_mech *mech = signer->mech;
-    Kmw__Key key = key_reference(signer->object->id, 0 /* version */);
-    Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
-    Kmw__CryptoRequest body = KMW__CRYPTO_REQUEST__INIT;
-    uint8_t *digest_info = NULL;
+    Kmw__Mechanism *mechanism = &ret->use.mechanism;
+    Kmw__CryptoRequest *body = &ret->use.body;
 
-    mechanism.type = allows(signer, mech->type) ? mech->type : find_scheme(mech)->bare;
+    if (lacks_hash(signer, input))
+        return fail_for_memory(error);
+
+    key_use_init(&ret->use, signer->login, key_reference(signer->object->id, 0 /* version */),
+                 signer->object->needs_hsm);
+
+    mechanism->type = allows(signer, mech->type) ? mech->type : find_scheme(mech)->bare;
     if (mech->scheme == KM_MS_PSS) {
-        mechanism.hash = mech->digest;
-        mechanism.mgf = km_hash_by_name(mech->md)->mgf;
-        mechanism.salt_len = (uint32_t)input.len;
+        mechanism->hash = mech->digest;
+        mechanism->mgf = km_hash_by_name(mech->md)->mgf;
+        mechanism->salt_len = (uint32_t)input.len;
     }
 
-    if (mechanism.type == CKM_RSA_PKCS) {
-        input.len = encode_digest_info(signer_get_hash(signer), input, &digest_info);
-        input.data = digest_info;
+    if (mechanism->type == CKM_RSA_PKCS) {
+        input.len = encode_digest_info(signer_get_hash(signer), input, &ret->digest_info);
+        input.data = ret->digest_info;
         if (input.len == 0)
             return fail_for_memory(error);
     }
 
-    body.operation = KMW__CRYPTO_REQUEST__OPERATION__SIGN;
-    body.key = &key;
-    body.mechanism = &mechanism;
-    body.data = input;
-    body.data_is_digest = mechanism.type == mech->type && signer_get_hash(signer);
+    /* SLH-DSA takes seconds, so give one server all the time instead of retrying on another. */
+    if (mechanism->type == CKM_SLH_DSA)
+        ret->use.request.timeout_ms = UINT32_MAX;
+
+    body->operation = KMW__CRYPTO_REQUEST__OPERATION__SIGN;
+    body->data = input;
+    body->data_is_digest = mechanism->type == mech->type && signer_get_hash(signer);
     if (mac) {
-        body.operation = KMW__CRYPTO_REQUEST__OPERATION__VERIFY;
-        body.signature = *mac;
+        body->operation = KMW__CRYPTO_REQUEST__OPERATION__VERIFY;
+        body->signature = *mac;
     }
 
-    enum km_err err = key_request_use(signer->login, &body, signer->object->needs_hsm, ret, error);
-    OPENSSL_free(digest_info);
-    return err;
+    return KM_OK;
 }
 
-enum km_err signer_try_sign(const struct signer *signer, ProtobufCBinaryData input,
-                            ProtobufCBinaryData *ret, struct km_error *error)
+enum km_err signer_finish_sign(const struct signer *signer, ProtobufCBinaryData input,
+                               struct signer_request *request, ProtobufCBinaryData *ret,
+                               struct km_error *error)
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-    *ret = (ProtobufCBinaryData){0};
-    if (lacks_hash(signer, input))
-        return fail_for_memory(error);
-
-    KM_TRY(sign_or_verify(signer, input, NULL /* mac */, &reply, error));
+    KM_TRY(key_use_finish(&request->use, &reply, error));
 
     ProtobufCBinaryData value = reply->use->data;
     if (signer->mech->scheme == KM_MS_ECDSA && !signer->is_for_jwt)
@@ -321,10 +329,34 @@ enum km_err signer_try_sign(const struct signer *signer, ProtobufCBinaryData inp
                    km_openssl_reason());
 }
 
+enum km_err signer_finish_mac(struct signer_request *request, bool *ret_is_valid,
+                              struct km_error *error)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+
+    enum km_err err = key_use_finish(&request->use, &reply, error);
+    if (err != KM_OK && error->rv != CKR_SIGNATURE_INVALID && error->rv != CKR_SIGNATURE_LEN_RANGE)
+        return err;
+
+    *ret_is_valid = err == KM_OK;
+    return KM_OK;
+}
+
+enum km_err signer_try_sign(const struct signer *signer, ProtobufCBinaryData input,
+                            ProtobufCBinaryData *ret, struct km_error *error)
+{
+    KM_CLEANUP(signer_request_fini) struct signer_request request = {};
+
+    *ret = (ProtobufCBinaryData){0};
+    KM_TRY(signer_begin(signer, input, NULL /* mac */, &request, error));
+
+    return signer_finish_sign(signer, input, &request, ret, error);
+}
+
 enum km_err signer_verify(const struct signer *signer, ProtobufCBinaryData input,
                           ProtobufCBinaryData signature, bool *ret_is_valid, struct km_error *error)
 {
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    KM_CLEANUP(signer_request_fini) struct signer_request request = {};
 
     if (lacks_hash(signer, input))
         return fail_for_memory(error);
@@ -334,10 +366,7 @@ enum km_err signer_verify(const struct signer *signer, ProtobufCBinaryData input
         return KM_OK;
     }
 
-    enum km_err err = sign_or_verify(signer, input, &signature, &reply, error);
-    if (err != KM_OK && error->rv != CKR_SIGNATURE_INVALID && error->rv != CKR_SIGNATURE_LEN_RANGE)
-        return err;
+    KM_TRY(signer_begin(signer, input, &signature, &request, error));
 
-    *ret_is_valid = err == KM_OK;
-    return KM_OK;
+    return signer_finish_mac(&request, ret_is_valid, error);
 }

@@ -6,7 +6,7 @@
 #pragma once
 
 #include "common/pkcs11/mech.h"
-#include "libclient/login.h"
+#include "libclient/key_use.h"
 
 #include <openssl/x509.h>
 
@@ -20,7 +20,7 @@ struct signer {
     struct login *login;
     const Kmw__Object *object;   /* has the version's attributes */
     const Kmw__KeyInfo *version; /* NULL after signer_init, like the next two */
-    Kmw__Reply *reply;           /* owns `object` */
+    Kmw__Reply *reply;           /* owns `object`, unless `version` has it */
     EVP_PKEY *public_key;        /* NULL for a secret key */
     const struct km_mech *mech;  /* the caller sets it; see signer_find_mechanism */
     bool is_for_jwt;             /* an ECDSA signature is r and s instead of DER */
@@ -32,7 +32,8 @@ struct signer {
  * result, and the default hash is SHA-256 for every curve. */
 void signer_init(struct login *login, const Kmw__Object *object, struct signer *ret);
 
-/* Reads the attributes of `version`, which is borrowed. Close `ret` also after a failure. */
+/* Reads the attributes of `version` (borrowed), unless it has them. Close `ret` also after a
+ * failure. */
 enum km_err signer_try_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret,
                             struct km_error *error);
 
@@ -67,3 +68,27 @@ enum km_err signer_try_sign(const struct signer *signer, ProtobufCBinaryData inp
 enum km_err signer_verify(const struct signer *signer, ProtobufCBinaryData input,
                           ProtobufCBinaryData signature, bool *ret_is_valid,
                           struct km_error *error);
+
+/* --- in two steps, as in key_use.h --- */
+
+struct signer_request {
+    struct key_use use;
+    uint8_t *digest_info;
+};
+
+/* Frees the content of `request`. A zeroed struct is fine. */
+void signer_request_fini(struct signer_request *request);
+
+/* Prepares the zeroed `ret` to verify `mac` or, if that is NULL, to sign. It borrows the data. */
+enum km_err signer_begin(const struct signer *signer, ProtobufCBinaryData input,
+                         const ProtobufCBinaryData *mac, struct signer_request *ret,
+                         struct km_error *error);
+
+/* Finishes signer_try_sign. `ret` must be zeroed. */
+enum km_err signer_finish_sign(const struct signer *signer, ProtobufCBinaryData input,
+                               struct signer_request *request, ProtobufCBinaryData *ret,
+                               struct km_error *error);
+
+/* Finishes signer_verify for a MAC. */
+enum km_err signer_finish_mac(struct signer_request *request, bool *ret_is_valid,
+                              struct km_error *error);

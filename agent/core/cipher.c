@@ -82,17 +82,22 @@ static struct wrapping_key wrapping_key_of(const struct agent_cipher *cipher)
     };
 }
 
-static enum km_err make_binding(const struct agent_cipher *cipher, ProtobufCBinaryData ciphertext,
-                                struct binding *ret, struct km_error *error)
+/* Computes the associated data of the data key for `wrapping`. */
+static enum km_err bind_data_key(struct agent_operation *operation, ProtobufCBinaryData ciphertext,
+                                 struct wrapping_key *wrapping, struct km_error *error)
 {
     const struct header *header = (const struct header *)ciphertext.data;
-    const ProtobufCBinaryData aad = cipher->associated_data;
+    const ProtobufCBinaryData aad = operation->cipher.associated_data;
+    struct binding binding = {.origin = header->origin};
 
-    ret->origin = header->origin;
     if (!SHA256(ciphertext.data + sizeof(*header), ciphertext.len - sizeof(*header),
-                ret->text_hash) ||
-        !SHA256(aad.data, aad.len, ret->associated_data_hash))
+                binding.text_hash) ||
+        !SHA256(aad.data, aad.len, binding.associated_data_hash))
         return km_fail(error, KM_ERR_CRYPTO, "cannot hash the text: OpenSSL failed");
+
+    static_assert(sizeof(binding) == sizeof(operation->binding));
+    wrapping->aad =
+        km_bytes(memcpy(operation->binding, &binding, sizeof(binding)), sizeof(binding));
     return KM_OK;
 }
 
@@ -116,36 +121,69 @@ static bool aes_gcm(bool encrypts, const struct km_secret *data_key, ProtobufCBi
            EVP_CipherFinal_ex(ctx, out + in.len, &n) == 1;
 }
 
-enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plaintext,
-                          ProtobufCBinaryData *ret, struct km_error *error)
+ProtobufCBinaryData agent_operation_take_output(struct agent_operation *operation)
 {
+    ProtobufCBinaryData output = operation->output;
+
+    operation->output = (ProtobufCBinaryData){0};
+    return output;
+}
+
+void agent_operation_fini(struct agent_operation *operation)
+{
+    key_use_abandon(&operation->use);
+    km_secret_free(&operation->data_key);
+    agent_bytes_free(&operation->output);
+}
+
+enum km_err agent_encrypt_begin(struct agent_operation *operation, ProtobufCBinaryData plaintext,
+                                struct km_error *error)
+{
+    const struct agent_cipher *cipher = &operation->cipher;
     struct wrapping_key wrapping = wrapping_key_of(cipher);
-    KM_CLEANUP(km_secret_free) struct km_secret data_key = KM_SECRET_EMPTY;
-    KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData output = {0};
-    struct binding binding;
+    struct km_secret *data_key = &operation->data_key;
 
     if (cipher->key->series.len != SERIES_LEN)
         return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 
-    KM_TRY(allocate(plaintext.len + OVERHEAD, &output, error));
-    KM_TRY(new_data_key(&data_key, error));
+    KM_TRY(allocate(plaintext.len + OVERHEAD, &operation->output, error));
+    KM_TRY(new_data_key(data_key, error));
 
-    struct header *header = (struct header *)output.data;
+    struct header *header = (struct header *)operation->output.data;
 
     memcpy(header->origin.format, formats[cipher->format], FORMAT_LEN);
     memcpy(header->origin.series, cipher->key->series.data, SERIES_LEN);
-    if (RAND_priv_bytes(data_key.data, DATA_KEY_LEN) != 1 ||
-        !aes_gcm(true /* encrypts */, &data_key, plaintext, output.data + sizeof(*header)))
+    if (RAND_priv_bytes(data_key->data, DATA_KEY_LEN) != 1 ||
+        !aes_gcm(true /* encrypts */, data_key, plaintext, (uint8_t *)(header + 1)))
         return km_fail(error, KM_ERR_CRYPTO, "cannot encrypt the text: OpenSSL failed");
 
-    KM_TRY(make_binding(cipher, output, &binding, error));
+    KM_TRY(bind_data_key(operation, operation->output, &wrapping, error));
 
-    wrapping.aad = km_bytes(&binding, sizeof(binding));
-    KM_TRY(key_request_wrap(cipher->login, &wrapping, &data_key, &header->wrapped_key, error));
+    key_use_init_gcm(&operation->use, cipher->login, &wrapping, NULL /* iv */,
+                     km_bytes(data_key->data, DATA_KEY_LEN));
+    return KM_OK;
+}
 
-    cipher->version = wrapping.key.version;
-    *ret = output;
-    output.data = NULL;
+enum km_err agent_encrypt_finish(struct agent_operation *operation, struct km_error *error)
+{
+    struct header *header = (struct header *)operation->output.data;
+
+    KM_TRY(key_use_finish_wrap(&operation->use, &header->wrapped_key, error));
+
+    operation->cipher.version = operation->use.key.version;
+    return KM_OK;
+}
+
+enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plaintext,
+                          ProtobufCBinaryData *ret, struct km_error *error)
+{
+    KM_CLEANUP(agent_operation_fini) struct agent_operation operation = {.cipher = *cipher};
+
+    KM_TRY(agent_encrypt_begin(&operation, plaintext, error));
+    KM_TRY(agent_encrypt_finish(&operation, error));
+
+    cipher->version = operation.cipher.version;
+    *ret = agent_operation_take_output(&operation);
     return KM_OK;
 }
 
@@ -173,14 +211,12 @@ static enum km_err explain_failed_unwrap(const struct agent_cipher *cipher,
                    km_hex_encode(origin->series, SERIES_LEN, hex, sizeof(hex)));
 }
 
-enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData ciphertext,
-                          ProtobufCBinaryData *ret, struct km_error *error)
+enum km_err agent_decrypt_begin(struct agent_operation *operation, ProtobufCBinaryData ciphertext,
+                                struct km_error *error)
 {
+    const struct agent_cipher *cipher = &operation->cipher;
     const struct header *header = (const struct header *)ciphertext.data;
     struct wrapping_key wrapping = wrapping_key_of(cipher);
-    KM_CLEANUP(km_secret_free) struct km_secret data_key = KM_SECRET_EMPTY;
-    KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData output = {0};
-    struct binding binding;
 
     if (!agent_has_format(cipher, ciphertext))
         return km_fail(error, KM_ERR_ARG, "the ciphertext is not from keymoot");
@@ -193,30 +229,20 @@ enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData
     if (ciphertext.len < OVERHEAD)
         return km_fail(error, KM_ERR_ARG, TOO_SHORT);
 
-    KM_TRY(allocate(ciphertext.len - OVERHEAD, &output, error));
-    KM_TRY(new_data_key(&data_key, error));
-    KM_TRY(make_binding(cipher, ciphertext, &binding, error));
+    KM_TRY(bind_data_key(operation, ciphertext, &wrapping, error));
 
-    wrapping.aad = km_bytes(&binding, sizeof(binding));
+    operation->ciphertext = ciphertext;
 
     enum km_err err =
-        key_request_unwrap(cipher->login, &wrapping, &header->wrapped_key, &data_key, error);
-    if (err)
-        return explain_failed_unwrap(cipher, &header->origin, err, error);
-    if (!aes_gcm(false /* encrypts */, &data_key, km_bytes(header + 1, output.len), output.data))
-        return km_fail(error, KM_ERR_ARG, "the ciphertext's data key does not fit its text");
-
-    *ret = output;
-    output.data = NULL;
-    return KM_OK;
+        key_use_init_unwrap(&operation->use, cipher->login, &wrapping, &header->wrapped_key, error);
+    return err ? explain_failed_unwrap(cipher, &header->origin, err, error) : KM_OK;
 }
 
-enum km_err agent_decrypt_vault_format(const struct agent_cipher *cipher,
-                                       ProtobufCBinaryData ciphertext, ProtobufCBinaryData *ret,
-                                       struct km_error *error)
+enum km_err agent_decrypt_vault_format_begin(struct agent_operation *operation,
+                                             ProtobufCBinaryData ciphertext, struct km_error *error)
 {
-    struct wrapping_key wrapping = wrapping_key_of(cipher);
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    const struct agent_cipher *cipher = &operation->cipher;
+    const struct wrapping_key wrapping = wrapping_key_of(cipher);
 
     if (ciphertext.len < IV_LEN + TAG_LEN)
         return km_fail(error, KM_ERR_ARG, TOO_SHORT);
@@ -231,7 +257,17 @@ enum km_err agent_decrypt_vault_format(const struct agent_cipher *cipher,
             "a ciphertext in Vault's format is accepted only without associated data" KM_REMEDY
             "decrypt it with Vault, and encrypt the text again");
 
-    KM_TRY(key_request_gcm(cipher->login, &wrapping, &iv, data, &reply, error));
+    operation->has_vault_format = true;
+    key_use_init_gcm(&operation->use, cipher->login, &wrapping, &iv, data);
+    return KM_OK;
+}
+
+static enum km_err finish_vault_format(struct key_use *use, ProtobufCBinaryData *ret,
+                                       struct km_error *error)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+
+    KM_TRY(key_use_finish(use, &reply, error));
 
     const ProtobufCBinaryData plaintext = reply->use->data;
     enum km_err err = allocate(plaintext.len, ret, error);
@@ -240,4 +276,36 @@ enum km_err agent_decrypt_vault_format(const struct agent_cipher *cipher,
 
     km_wipe(plaintext.data, plaintext.len);
     return err;
+}
+
+enum km_err agent_decrypt_finish(struct agent_operation *operation, struct km_error *error)
+{
+    const struct header *header = (const struct header *)operation->ciphertext.data;
+    ProtobufCBinaryData *output = &operation->output;
+
+    if (operation->has_vault_format)
+        return finish_vault_format(&operation->use, output, error);
+
+    KM_TRY(allocate(operation->ciphertext.len - OVERHEAD, output, error));
+    KM_TRY(new_data_key(&operation->data_key, error));
+
+    enum km_err err = key_use_finish_unwrap(&operation->use, &operation->data_key, error);
+    if (err)
+        return explain_failed_unwrap(&operation->cipher, &header->origin, err, error);
+    if (!aes_gcm(false /* encrypts */, &operation->data_key, km_bytes(header + 1, output->len),
+                 output->data))
+        return km_fail(error, KM_ERR_ARG, "the ciphertext's data key does not fit its text");
+    return KM_OK;
+}
+
+enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData ciphertext,
+                          ProtobufCBinaryData *ret, struct km_error *error)
+{
+    KM_CLEANUP(agent_operation_fini) struct agent_operation operation = {.cipher = *cipher};
+
+    KM_TRY(agent_decrypt_begin(&operation, ciphertext, error));
+    KM_TRY(agent_decrypt_finish(&operation, error));
+
+    *ret = agent_operation_take_output(&operation);
+    return KM_OK;
 }

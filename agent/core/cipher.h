@@ -6,7 +6,7 @@
  */
 #pragma once
 
-#include "libclient/login.h"
+#include "libclient/key_use.h"
 
 /* Each API has its own format, so that its callers cannot decrypt the data of another API, of a
  * file or of another application. */
@@ -38,7 +38,41 @@ bool agent_has_format(const struct agent_cipher *cipher, ProtobufCBinaryData cip
 enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData ciphertext,
                           ProtobufCBinaryData *ret, struct km_error *error) KM_CHECKED;
 
-/* As agent_decrypt, for what Vault has encrypted directly with the key. */
-enum km_err agent_decrypt_vault_format(const struct agent_cipher *cipher,
-                                       ProtobufCBinaryData ciphertext, ProtobufCBinaryData *ret,
-                                       struct km_error *error) KM_CHECKED;
+/* --- in two steps, as in libclient/key_use.h --- */
+
+#define AGENT_BINDING_LEN 86
+
+/* An encryption or a decryption. Set `cipher`, and zero the rest. It cannot be moved. */
+struct agent_operation {
+    struct agent_cipher cipher;
+    struct key_use use;
+    ProtobufCBinaryData output; /* the result, once the operation has finished */
+
+    ProtobufCBinaryData ciphertext; /* borrowed */
+    bool has_vault_format;
+    struct km_secret data_key;
+    uint8_t binding[AGENT_BINDING_LEN]; /* the associated data of `data_key` */
+};
+
+/* Wipes and frees the content of `operation`. */
+void agent_operation_fini(struct agent_operation *operation);
+
+/* Returns the result, which the caller then owns. */
+ProtobufCBinaryData agent_operation_take_output(struct agent_operation *operation);
+
+/* The steps of agent_encrypt. */
+enum km_err agent_encrypt_begin(struct agent_operation *operation, ProtobufCBinaryData plaintext,
+                                struct km_error *error) KM_CHECKED;
+enum km_err agent_encrypt_finish(struct agent_operation *operation,
+                                 struct km_error *error) KM_CHECKED;
+
+/* The steps of agent_decrypt. `ciphertext` is borrowed until the end. */
+enum km_err agent_decrypt_begin(struct agent_operation *operation, ProtobufCBinaryData ciphertext,
+                                struct km_error *error) KM_CHECKED;
+enum km_err agent_decrypt_finish(struct agent_operation *operation,
+                                 struct km_error *error) KM_CHECKED;
+
+/* As agent_decrypt_begin, for what Vault has encrypted directly with the key. */
+enum km_err agent_decrypt_vault_format_begin(struct agent_operation *operation,
+                                             ProtobufCBinaryData ciphertext,
+                                             struct km_error *error) KM_CHECKED;

@@ -239,7 +239,7 @@ static enum km_err handle_list(struct agent *agent, const struct agent_request *
     if (asprintf(&directory, "%s%s", request->name, needs_slash ? "/" : "") < 0)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-    KM_TRY(secret_list(agent->login, directory, &list, error));
+    KM_TRY(secret_list(agent->login, directory, true /* folds_directories */, &list, error));
     omit_destroyed(&list);
     if (list.n == 0)
         return km_fail(error, KM_ERR_NOT_FOUND, "there are no secrets in this directory");

@@ -1,27 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Vault's transit API: its endpoints, batches and encryption. Each item of a batch is a request of
- * its own to the cluster, so the policy and the audit log count it. No state; any thread.
+ * Vault's transit API: its endpoints and batches. Each item of a batch is a request of its own to
+ * the cluster, so the policy and the audit log count it, but many share a message. No state; any
+ * thread.
  */
 #include "agent/vault/transit.h"
 
-#include "agent/core/cipher.h"
+#include "common/pkcs11/cryptoki.h"
 #include "common/util/try.h"
-#include "common/pkcs11/attr.h"
 
-#include <openssl/rand.h>
 #include <sodium.h>
+#include <stdlib.h>
 #include <string.h>
-
-#define DATA_KEY_BITS_MAX 512
-
-/* Of a plaintext and its associated data. The body that decrypts them must be within its limit,
- * also if the client's JSON escapes some digits of base64. */
-#define TEXT_MAX_KIB 80
-
-/* `rewrap` accepts longer texts, so that existing ciphertexts can move to a new key version. Its
- * result must still fit a `decrypt` request that has no JSON escapes. */
-#define REWRAP_MAX_KIB 95
+#include <sys/param.h>
 
 json_t *transit_encode(uint32_t version, ProtobufCBinaryData data, bool is_url)
 {
@@ -43,144 +34,10 @@ json_t *transit_encode(uint32_t version, ProtobufCBinaryData data, bool is_url)
     return string;
 }
 
-/* --- encryption --- */
-
-static enum km_err init_cipher(const struct transit_key *key, const json_t *item,
-                               struct agent_cipher *ret, struct km_error *error)
-{
-    *ret = (struct agent_cipher){
-        .login = key->agent->login,
-        .key = key->object,
-        .version = agent_number(item, "key_version"),
-        .format = AGENT_FORMAT_TRANSIT,
-        .associated_data = agent_bytes(item, "associated_data"),
-    };
-
-    if (km_attr_ulong(key->object->attrs, key->object->n_attrs, CKA_KEY_TYPE, 0) != CKK_AES)
-        return km_fail(error, KM_ERR_ARG,
-                       "key '%s' is not an AES key" KM_REMEDY "use one of the type aes256-gcm96",
-                       key->label);
-    return KM_OK;
-}
-
-/* `rewrap` is NULL for new data. */
-static enum km_err make_ciphertext(const struct transit_key *key, const json_t *item,
-                                   ProtobufCBinaryData plaintext, Kmw__Rewrap *rewrap, json_t **ret,
-                                   struct km_error *error)
-{
-    KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData ciphertext = {0};
-    size_t max_kib = rewrap ? REWRAP_MAX_KIB : TEXT_MAX_KIB;
-    struct agent_cipher cipher;
-
-    if (plaintext.len + agent_bytes(item, "associated_data").len > max_kib * 1024)
-        return km_fail(error, KM_ERR_ARG,
-                       "the plaintext and its associated data exceed %zu KiB" KM_REMEDY
-                       "encrypt them yourself with a key from `datakey`",
-                       max_kib);
-
-    KM_TRY(init_cipher(key, item, &cipher, error));
-
-    cipher.rewrap = rewrap;
-    KM_TRY(agent_encrypt(&cipher, plaintext, &ciphertext, error));
-
-    json_t *text = transit_encode(cipher.version, ciphertext, false /* is_url */);
-    *ret = json_pack("{s:o, s:I}", "ciphertext", text, "key_version", (json_int_t)cipher.version);
-    return KM_OK;
-}
-
-static enum km_err open_ciphertext(const struct transit_key *key, const json_t *item,
-                                   ProtobufCBinaryData *ret, uint32_t *ret_version,
-                                   struct km_error *error)
-{
-    struct agent_cipher cipher;
-
-    KM_TRY(init_cipher(key, item, &cipher, error));
-
-    json_auto_t *decoded = agent_decode_versioned(km_json_text(item, "ciphertext"),
-                                                  false /* is_url */, &cipher.version);
-    if (!decoded)
-        return km_fail(error, KM_ERR_ARG, "`ciphertext` must be vault:vVERSION: and base64");
-
-    ProtobufCBinaryData data = km_bytes(json_string_value(decoded), json_string_length(decoded));
-    *ret_version = cipher.version;
-
-    /* Alerts count a wrong guess as a failed decryption, so recognize the format first. */
-    if (agent_has_format(&cipher, data))
-        return agent_decrypt(&cipher, data, ret, error);
-    if (key->agent->decrypts_vault_format)
-        return agent_decrypt_vault_format(&cipher, data, ret, error);
-
-    return km_fail(error, KM_ERR_ARG,
-                   "the ciphertext is not in keymoot's format" KM_REMEDY
-                   "if Vault has made it, see docs/guides/migrate-from-vault.md");
-}
-
-static enum km_err encrypt_item(struct transit_key *key, const json_t *item, json_t **ret,
-                                struct km_error *error)
-{
-    return make_ciphertext(key, item, agent_bytes(item, "plaintext"), NULL /* rewrap */, ret,
-                           error);
-}
-
-static enum km_err decrypt_item(struct transit_key *key, const json_t *item, json_t **ret,
-                                struct km_error *error)
-{
-    KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData plaintext = {0};
-    uint32_t version;
-
-    KM_TRY(open_ciphertext(key, item, &plaintext, &version, error));
-
-    *ret = json_pack("{s:o}", "plaintext",
-                     transit_encode(0 /* no prefix */, plaintext, false /* is_url */));
-    return KM_OK;
-}
-
-/* The text gets a new data key too, because whoever has the old version can know the old one. */
-static enum km_err rewrap_item(struct transit_key *key, const json_t *item, json_t **ret,
-                               struct km_error *error)
-{
-    KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData plaintext = {0};
-    Kmw__Rewrap rewrap = KMW__REWRAP__INIT;
-
-    KM_TRY(open_ciphertext(key, item, &plaintext, &rewrap.from_version, error));
-
-    return make_ciphertext(key, item, plaintext, &rewrap, ret, error);
-}
-
-static enum km_err make_data_key(struct transit_key *key, const json_t *item, json_t **ret,
-                                 struct km_error *error)
-{
-    uint32_t bits = json_object_get(item, "bits") ? agent_number(item, "bits") : 256;
-    uint8_t buffer[DATA_KEY_BITS_MAX / 8];
-    ProtobufCBinaryData value = km_bytes(buffer, bits / 8);
-
-    if (bits != 128 && bits != 256 && bits != DATA_KEY_BITS_MAX)
-        return km_fail(error, KM_ERR_ARG, "`bits` must be 128, 256 or 512");
-    if (RAND_priv_bytes(buffer, sizeof(buffer)) != 1)
-        return km_fail(error, KM_ERR_CRYPTO, "cannot generate random bytes");
-
-    enum km_err err = make_ciphertext(key, item, value, NULL /* rewrap */, ret, error);
-    if (!err && json_object_set_new(*ret, "plaintext",
-                                    transit_encode(0 /* no prefix */, value, false /* is_url */)))
-        err = km_fail(error, KM_ERR_NOMEM, "out of memory");
-
-    km_wipe(buffer, sizeof(buffer));
-    return err;
-}
-
-static enum km_err make_wrapped_data_key(struct transit_key *key, const json_t *item, json_t **ret,
-                                         struct km_error *error)
-{
-    enum km_err err = make_data_key(key, item, ret, error);
-
-    (void)json_object_del(*ret, "plaintext");
-    return err;
-}
-
-/* --- uses of a key, and batches --- */
+/* --- items --- */
 
 struct use {
-    transit_item_fn *execute;
+    transit_step_fn *begin;
     const char *input;    /* the parameter that each item must have itself, or NULL */
     bool expects_pair;    /* look for a private key before a secret key */
     bool takes_hash;      /* the path may end with /HASH */
@@ -188,55 +45,204 @@ struct use {
     bool reports_valid;   /* a failed item has `valid: false` */
 };
 
-static enum km_err execute_item(const struct use *use, struct transit_key *key,
-                                const struct agent_request *request, json_t *item, json_t **ret,
-                                struct km_error *error)
+/* Frees the content of `item` and zeroes it. */
+static void item_fini(struct transit_item *item)
 {
-    if (use->input && !json_object_get(item, use->input))
+    json_decref(item->parameters);
+    json_decref(item->result);
+    json_decref(item->decoded);
+    json_decref(item->cipher.data_key);
+    agent_operation_fini(&item->cipher.operation);
+    signer_request_fini(&item->signature.request);
+    signer_close(&item->signature.signer);
+    km_wipe(item, sizeof(*item));
+}
+
+/* `own` has the item's converted parameters. */
+static enum km_err begin_item(const struct use *use, struct transit_key *key,
+                              const struct agent_request *request, json_t *own,
+                              struct transit_item *item, struct km_error *error)
+{
+    if (use->input && !json_object_get(own, use->input))
         return km_fail(error, KM_ERR_ARG, "the parameter `%s` is missing", use->input);
 
     /* Ignoring an option such as `associated_data` beside a batch would weaken its items. */
-    json_auto_t *merged = json_copy(request->parameters);
-    if (json_object_update(merged, item) != 0)
+    item->parameters =
+        own == request->parameters ? json_incref(own) : json_copy(request->parameters);
+    if (item->parameters != own && json_object_update(item->parameters, own) != 0)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-    return use->execute(key, merged, ret, error);
+    return use->begin(key, item, error);
 }
 
-static enum km_err execute_batch(const struct use *use, struct transit_key *key,
-                                 const struct agent_request *request, const json_t *batch,
-                                 json_t **ret, struct km_error *error)
+static enum km_err continue_item(struct transit_key *key, struct transit_item *item,
+                                 struct km_error *error)
 {
-    json_auto_t *results = json_array();
-    size_t n = json_array_size(batch);
-    size_t n_failed = 0;
+    return KM_TAKE(item->next)(key, item, error);
+}
 
-    if (n == 0)
-        return km_fail(error, KM_ERR_ARG, "`batch_input` is empty");
+/* --- single requests --- */
+
+/* Clears key->is_guessed unless the guess may be the cause of the result. */
+static enum km_err execute_item(const struct use *use, struct transit_key *key,
+                                const struct agent_request *request, json_t **ret,
+                                struct km_error *error)
+{
+    KM_CLEANUP(item_fini) struct transit_item item = {};
+    enum km_err err = begin_item(use, key, request, request->parameters, &item, error);
+
+    if (!err && item.next && key->is_guessed) {
+        item.use->body.token_version = key->found->reply->token_version;
+        err = continue_item(key, &item, error);
+        key->is_guessed = item.use->is_outdated;
+    }
+
+    while (!err && item.next)
+        err = continue_item(key, &item, error);
+
+    if (!err)
+        *ret = KM_TAKE(item.result);
+    return err;
+}
+
+/* With the key that the label had last time, this takes one round trip. */
+static enum km_err execute_single(const struct use *use, struct transit_key *key, uint64_t class,
+                                  const struct agent_request *request, json_t **ret,
+                                  struct km_error *error)
+{
+    key->is_for_one_item = true;
+
+    if (transit_key_guess(key, class)) {
+        enum km_err err = execute_item(use, key, request, ret, error);
+        if (!key->is_guessed || login_is_unavailable(error))
+            return err;
+
+        if (error->rv == CKR_FUNCTION_NOT_SUPPORTED)
+            key_cache_suspend();
+        *error = (struct km_error){0};
+        transit_key_close(key);
+    }
+
+    KM_TRY(transit_key_open(key, class, error));
+
+    return execute_item(use, key, request, ret, error);
+}
+
+/* --- batches --- */
+
+/* The items that are in progress together. */
+struct group {
+    const struct use *use;
+    struct transit_key *key;
+    struct transit_item *items;
+    size_t n;
+    size_t n_failed; /* in the whole batch so far */
+};
+
+static void group_clear(struct group *group)
+{
+    while (group->n > 0)
+        item_fini(&group->items[--group->n]);
+}
+
+static void group_fini(struct group *group)
+{
+    group_clear(group);
+    free(group->items);
+}
+
+/* Makes the failure `err` of a step the item's result, or returns it if it ends the batch. */
+static enum km_err settle(struct group *group, struct transit_item *item, enum km_err err,
+                          const struct km_error *error)
+{
+    /* A caller may discard an item that failed, so an outage or a denial ends the batch. */
+    if (err != KM_ERR_ARG && err != KM_ERR_ALGORITHM && err != KM_ERR_NOT_FOUND)
+        return err;
+
+    group->n_failed++;
+    item->next = NULL;
+    item->result = json_pack("{s:s, s:o*}", "error", KM_ERROR_TEXT(error), "valid",
+                             group->use->reports_valid ? json_false() : NULL);
+    return KM_OK;
+}
+
+/* Runs the remaining steps of all items, with one round trip for each step. */
+static enum km_err finish_group(struct group *group, struct km_error *error)
+{
+    for (;;) {
+        struct key_use *uses[KM_LONG_BATCH_MAX];
+        size_t n = 0;
+
+        for (size_t i = 0; i < group->n; i++)
+            if (group->items[i].next)
+                uses[n++] = group->items[i].use;
+        if (n == 0)
+            return KM_OK;
+
+        key_use_send_all(uses, n);
+
+        for (struct transit_item *item = group->items; item < group->items + group->n; item++)
+            if (item->next)
+                KM_TRY(settle(group, item, continue_item(group->key, item, error), error));
+    }
+}
+
+/* Executes the next `n` items of `batch`, and appends their results. */
+static enum km_err execute_group(struct group *group, const struct agent_request *request,
+                                 const json_t *batch, size_t n, json_t *results,
+                                 struct km_error *error)
+{
+    const size_t first = json_array_size(results);
 
     for (size_t i = 0; i < n; i++) {
-        json_t *item = json_array_get(batch, i);
-        json_auto_t *result = NULL;
+        json_t *own = json_array_get(batch, first + i);
+        struct transit_item *item = &group->items[group->n++];
 
-        enum km_err err = agent_convert(item, request->route->parameters, error);
+        enum km_err err = agent_convert(own, request->route->parameters, error);
         if (!err)
-            err = execute_item(use, key, request, item, &result, error);
+            err = begin_item(group->use, group->key, request, own, item, error);
+        KM_TRY(settle(group, item, err, error));
+    }
 
-        /* A caller may discard an item that failed, so an outage or a denial ends the batch. */
-        if (err && err != KM_ERR_ARG && err != KM_ERR_ALGORITHM && err != KM_ERR_NOT_FOUND)
-            return err;
-        if (err) {
-            n_failed++;
-            result = json_pack("{s:s, s:o*}", "error", KM_ERROR_TEXT(error), "valid",
-                               use->reports_valid ? json_false() : NULL);
-        }
+    KM_TRY(finish_group(group, error));
 
-        if (json_object_set_new(result, "reference",
-                                json_string(km_json_text(item, "reference"))) ||
+    for (size_t i = 0; i < n; i++) {
+        const char *reference = km_json_text(json_array_get(batch, first + i), "reference");
+        json_t *result = group->items[i].result;
+
+        if (json_object_set_new(result, "reference", json_string(reference)) ||
             json_array_append(results, result))
             return km_fail(error, KM_ERR_NOMEM, "out of memory");
     }
 
+    group_clear(group);
+    return KM_OK;
+}
+
+static enum km_err execute_batch(const struct use *use, struct transit_key *key, uint64_t class,
+                                 const struct agent_request *request, const json_t *batch,
+                                 json_t **ret, struct km_error *error)
+{
+    KM_CLEANUP(group_fini) struct group group = {.use = use, .key = key};
+    json_auto_t *results = json_array();
+    const size_t n = json_array_size(batch);
+
+    KM_TRY(transit_key_open(key, class, error));
+    if (n == 0)
+        return km_fail(error, KM_ERR_ARG, "`batch_input` is empty");
+
+    group.items = calloc(MIN(n, KM_LONG_BATCH_MAX), sizeof(*group.items));
+    if (!group.items)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    /* The first item goes alone, so that the alerts count a denial of the batch only once. */
+    for (size_t n_done = 0; n_done < n; n_done = json_array_size(results)) {
+        size_t n_next = n_done == 0 ? 1 : MIN(n - n_done, KM_LONG_BATCH_MAX);
+
+        KM_TRY(execute_group(&group, request, batch, n_next, results, error));
+    }
+
+    const size_t n_failed = group.n_failed;
     uint32_t partial_status = agent_number(request->parameters, "partial_failure_response_code");
     bool is_tolerated = !use->fails_with_item || (partial_status / 100 == 2 && n_failed < n);
 
@@ -245,6 +251,8 @@ static enum km_err execute_batch(const struct use *use, struct transit_key *key,
         return km_fail(error, KM_ERR_ARG, "%zu of the batch's %zu items failed", n_failed, n);
     return KM_OK;
 }
+
+/* --- endpoints --- */
 
 static enum km_err use_key(const struct use *use, struct agent *agent,
                            const struct agent_request *request, json_t **ret,
@@ -260,32 +268,29 @@ static enum km_err use_key(const struct use *use, struct agent *agent,
             return km_fail(error, KM_ERR_NOMEM, "out of memory");
     }
 
-    enum km_err err =
-        transit_key_open(&key, use->expects_pair ? CKO_PRIVATE_KEY : CKO_SECRET_KEY, error);
-    if (!err && batch)
-        err = execute_batch(use, &key, request, batch, ret, error);
-    else if (!err)
-        err = execute_item(use, &key, request, request->parameters, ret, error);
+    bool has_hmac =
+        agent_bytes(batch ? json_array_get(batch, 0) : request->parameters, "hmac").len > 0;
+    uint64_t class = use->expects_pair && !has_hmac ? CKO_PRIVATE_KEY : CKO_SECRET_KEY;
+    enum km_err err = batch ? execute_batch(use, &key, class, request, batch, ret, error)
+                            : execute_single(use, &key, class, request, ret, error);
 
     /* Vault reports a missing key or version with status 400, unless the request only reads it. */
     return err == KM_ERR_NOT_FOUND ? KM_ERR_ARG : err;
 }
 
-/* --- endpoints --- */
-
 /* Defines the handler `name`. The other arguments initialize its struct use. */
-#define DEFINE_USE(name, ...)                                                              \
-    static enum km_err name(struct agent *agent, const struct agent_request *request,      \
-                            json_t **ret, struct km_error *error)                          \
-    {                                                                                      \
-        return use_key(&(struct use){.execute = __VA_ARGS__}, agent, request, ret, error); \
+#define DEFINE_USE(name, ...)                                                            \
+    static enum km_err name(struct agent *agent, const struct agent_request *request,    \
+                            json_t **ret, struct km_error *error)                        \
+    {                                                                                    \
+        return use_key(&(struct use){.begin = __VA_ARGS__}, agent, request, ret, error); \
     }
 
-DEFINE_USE(handle_encrypt, encrypt_item, .input = "plaintext", .fails_with_item = true)
-DEFINE_USE(handle_decrypt, decrypt_item, .input = "ciphertext", .fails_with_item = true)
-DEFINE_USE(handle_rewrap, rewrap_item, .input = "ciphertext")
-DEFINE_USE(handle_data_key, make_data_key)
-DEFINE_USE(handle_wrapped_data_key, make_wrapped_data_key)
+DEFINE_USE(handle_encrypt, transit_encrypt, .input = "plaintext", .fails_with_item = true)
+DEFINE_USE(handle_decrypt, transit_decrypt, .input = "ciphertext", .fails_with_item = true)
+DEFINE_USE(handle_rewrap, transit_rewrap, .input = "ciphertext")
+DEFINE_USE(handle_data_key, transit_data_key)
+DEFINE_USE(handle_wrapped_data_key, transit_wrapped_data_key)
 DEFINE_USE(handle_hmac, transit_hmac, .input = "input", .takes_hash = true)
 DEFINE_USE(handle_sign, transit_sign, .input = "input", .takes_hash = true, .expects_pair = true)
 DEFINE_USE(handle_verify, transit_verify, .input = "input", .takes_hash = true,

@@ -45,41 +45,92 @@ static struct key_type type_of(const Kmw__KeyInfo *version)
 
 /* --- finding --- */
 
-enum km_err transit_key_open(struct transit_key *key, uint64_t likely_class, struct km_error *error)
+/* `show` is as in kmw.ObjectFind. */
+static enum km_err find(struct transit_key *key, uint64_t likely_class, Kmw__KeyShow *show,
+                        struct km_error *error)
 {
     const uint64_t classes[] = {likely_class,
                                 likely_class == CKO_SECRET_KEY ? CKO_PRIVATE_KEY : CKO_SECRET_KEY};
+    struct login *login = key->agent->login;
+    const uint64_t generation = login_get_generation(login);
+    Kmw__Reply *reply = NULL;
+    Kmw__Object *object = NULL;
 
     /* Clients name thousands of new keys by hashes, and look for each before they create it. */
-    const struct key_selector selector = {.label = key->label, .skips_fingerprints = true};
+    const struct key_selector selector = {
+        .label = key->label, .skips_fingerprints = true, .show = show};
 
-    return key_resolve_object(key->agent->login, selector, classes, KM_COUNT(classes), &key->found,
-                              &key->object, error);
+    KM_TRY(key_resolve_object(login, selector, classes, KM_COUNT(classes), &reply, &object, error));
+
+    key->found = found_key_new(login, generation, reply, object);
+    if (!key->found)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    key->object = object;
+    if (show && key_show_is_complete(reply->objects->show))
+        key->show = reply->objects->show;
+    return KM_OK;
+}
+
+enum km_err transit_key_open(struct transit_key *key, uint64_t likely_class, struct km_error *error)
+{
+    KM_TRY(find(key, likely_class, NULL /* show */, error));
+
+    key_cache_put(key->found, likely_class, key->label);
+    return KM_OK;
+}
+
+bool transit_key_guess(struct transit_key *key, uint64_t class)
+{
+    key->found = key_cache_get(key->agent->login, class, key->label);
+    key->object = key->found ? key->found->object : NULL;
+    key->is_guessed = key->found != NULL;
+    return key->is_guessed;
 }
 
 void transit_key_close(struct transit_key *key)
 {
     signer_close(&key->signer);
     cluster_free_reply(&key->shown);
-    cluster_free_reply(&key->found);
-    *key = (struct transit_key){.agent = key->agent, .label = key->label};
+    found_key_unref(key->found);
+    *key = (struct transit_key){
+        .agent = key->agent, .label = key->label, .is_for_one_item = key->is_for_one_item};
 }
 
-static enum km_err fetch_versions(struct transit_key *key, struct km_error *error)
+/* Replaces key->show with a description that has at least version `number`; 0: all. */
+static enum km_err fetch_versions(struct transit_key *key, uint32_t number, bool is_confirmed,
+                                  struct km_error *error)
 {
     Kmw__Key reference = key_reference(key->object->id, 0 /* version */);
+    Kmw__KeyShow body = key_show_for_signing(&reference);
+    Kmw__Reply *reply = NULL;
 
-    return key->shown ? KM_OK : key_request_show(key->agent->login, reference, &key->shown, error);
+    body.only_version = key->is_for_one_item ? number : 0;
+    KM_TRY(key_request_show_as(key->agent->login, body, is_confirmed, &reply, error));
+
+    signer_close(&key->signer);
+    cluster_free_reply(&key->shown);
+    key->shown = reply;
+    key->show = reply->key_show;
+    key->is_show_confirmed = is_confirmed;
+
+    if (key->is_guessed && (reply->token_version != key->found->reply->token_version ||
+                            reply->history != key->found->reply->history))
+        return km_fail(error, KM_ERR_NOT_FOUND, "the token has changed since the key was found");
+
+    key->is_guessed = false;
+    return KM_OK;
 }
 
 /* Reads the key's present state, replacing what `key` held. */
 static enum km_err load(struct transit_key *key, struct km_error *error)
 {
+    Kmw__KeyShow show = key_show_for_signing(NULL /* key */);
+
     transit_key_close(key);
+    KM_TRY(find(key, CKO_SECRET_KEY, &show, error));
 
-    KM_TRY(transit_key_open(key, CKO_SECRET_KEY, error));
-
-    return fetch_versions(key, error);
+    return key->show ? KM_OK : fetch_versions(key, 0 /* all */, false /* is_confirmed */, error);
 }
 
 /* The transit API decrypts with AES keys, and verifies with all others. */
@@ -107,10 +158,10 @@ static enum km_err check_state(const struct transit_key *key, const Kmw__KeyInfo
 
 static const Kmw__KeyInfo *find_version(const struct transit_key *key, uint32_t number)
 {
-    return number > 0 ? key_find_version(key->shown->key_show, number) : key->shown->key_show->key;
+    return number > 0 ? key_find_version(key->show, number) : key->show->key;
 }
 
-/* Opens key->signer for `version`, which is a part of key->shown. */
+/* Opens key->signer for `version`, which is a part of key->show. */
 static enum km_err open_signer(struct transit_key *key, const Kmw__KeyInfo *version,
                                struct km_error *error)
 {
@@ -129,19 +180,13 @@ static enum km_err open_signer(struct transit_key *key, const Kmw__KeyInfo *vers
 
 enum km_err transit_key_select(struct transit_key *key, uint32_t number, struct km_error *error)
 {
-    KM_TRY(fetch_versions(key, error));
+    if (!key->show)
+        KM_TRY(fetch_versions(key, number, false /* is_confirmed */, error));
 
     /* The server may lag, so refuse only by the leader's state. */
     const Kmw__KeyInfo *version = find_version(key, number);
-    if (!version || !is_usable(version)) {
-        Kmw__Key reference = key_reference(key->object->id, 0 /* version */);
-        Kmw__Reply *confirmed = NULL;
-
-        KM_TRY(key_request_show_confirmed(key->agent->login, reference, &confirmed, error));
-
-        signer_close(&key->signer);
-        cluster_free_reply(&key->shown);
-        key->shown = confirmed;
+    if ((!version || !is_usable(version)) && !key->is_show_confirmed) {
+        KM_TRY(fetch_versions(key, number, true /* is_confirmed */, error));
         version = find_version(key, number);
     }
 
@@ -235,7 +280,7 @@ static enum km_err add_version(struct transit_key *key, const Kmw__KeyInfo *vers
 /* Returns a new object, or NULL if memory runs out. */
 static json_t *describe_properties(const struct transit_key *key, json_t *versions, uint32_t oldest)
 {
-    const Kmw__KeyInfo *current = key->shown->key_show->key;
+    const Kmw__KeyInfo *current = key->show->key;
     Kmw__Attr *const *attrs = key->object->attrs;
     size_t n = key->object->n_attrs;
     bool is_aes = current->key_type == CKK_AES;
@@ -265,7 +310,7 @@ static json_t *describe_properties(const struct transit_key *key, json_t *versio
 
 static enum km_err describe(struct transit_key *key, json_t **ret, struct km_error *error)
 {
-    const Kmw__KeyShowReply *show = key->shown->key_show;
+    const Kmw__KeyShowReply *show = key->show;
     json_auto_t *versions = json_object();
     uint32_t oldest = 0;
 
@@ -369,7 +414,7 @@ enum km_err transit_key_create(struct agent *agent, const struct agent_request *
     if (err)
         return err;
 
-    const struct key_type type = type_of(key.shown->key_show->key);
+    const struct key_type type = type_of(key.show->key);
     if (strcmp(type.algorithm, algorithm.name) != 0)
         return km_fail(error, KM_ERR_EXISTS,
                        "key '%s' exists with the type %s" KM_REMEDY "use another name", key.label,
@@ -414,7 +459,7 @@ static enum km_err mark_object(struct transit_key *key, ProtobufCBinaryData id, 
 static enum km_err set_deletion_allowed(struct transit_key *key, bool is_allowed,
                                         struct km_error *error)
 {
-    const Kmw__KeyShowReply *show = key->shown->key_show;
+    const Kmw__KeyShowReply *show = key->show;
 
     /* Any version can become the current one, so each gets the setting. A transparently rotated key
      * has only the attributes of its first object. */
@@ -471,7 +516,7 @@ enum km_err transit_key_configure(struct agent *agent, const struct agent_reques
  * until it has that one. A version that is not in use yet therefore appears only in a warning. */
 static void warn_of_waiting_version(const struct transit_key *key, json_t *description)
 {
-    const Kmw__KeyShowReply *show = key->shown->key_show;
+    const Kmw__KeyShowReply *show = key->show;
     const Kmw__KeyInfo *newest = show->versions[show->n_versions - 1];
     json_t *warning;
 
@@ -496,7 +541,7 @@ enum km_err transit_key_rotate(struct agent *agent, const struct agent_request *
 
     KM_TRY(load_to_change(&key, error));
 
-    const Kmw__KeyInfo *current = key.shown->key_show->key;
+    const Kmw__KeyInfo *current = key.show->key;
     Kmw__Key reference = key_reference(current->series, current->key_version);
 
     /* Vault's clients cannot ask for a promotion. */

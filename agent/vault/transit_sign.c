@@ -3,7 +3,6 @@
  * Signatures and HMACs of the transit API. Vault keeps a hidden HMAC key beside every key. Here an
  * HMAC needs a key of its own, so that each key has one purpose. No state; any thread.
  */
-#include "agent/core/cipher.h"
 #include "agent/vault/transit.h"
 
 #include "common/pkcs11/attr.h"
@@ -32,13 +31,6 @@ static const struct {
     [IS_PKCS1] = {"signature_algorithm", "pss", "pkcs1v15"},
     [IS_JWS] = {"marshaling_algorithm", "asn1", "jws"},
     [HAS_FIXED_SALT] = {"salt_length", "auto", "hash"},
-};
-
-/* What is signed or verified. */
-struct message {
-    bool is_for_hmac;
-    ProtobufCBinaryData input; /* points into the item or to `hash` */
-    uint8_t hash[EVP_MAX_MD_SIZE];
 };
 
 static bool is_on(const json_t *item, enum option option)
@@ -109,25 +101,53 @@ static enum km_err choose_mechanism(struct transit_key *key, const json_t *item,
     return KM_OK;
 }
 
-/* Sets the mechanism of key->signer, which is open, and message->input. */
-static enum km_err prepare(struct transit_key *key, const json_t *item, struct message *message,
+/* Sets the mechanism of key->signer, which is open, and the item's input. */
+static enum km_err prepare(struct transit_key *key, struct transit_item *item, bool is_for_hmac,
                            struct km_error *error)
 {
-    KM_TRY(check_options(item, error));
-    KM_TRY(choose_mechanism(key, item, message->is_for_hmac, error));
+    ProtobufCBinaryData *input = &item->signature.input;
+
+    KM_TRY(check_options(item->parameters, error));
+    KM_TRY(choose_mechanism(key, item->parameters, is_for_hmac, error));
 
     const EVP_MD *md = signer_get_hash(&key->signer);
 
-    message->input = agent_bytes(item, "input");
-    if (!agent_flag(item, "prehashed"))
-        message->input = signer_input(&key->signer, message->input, message->hash);
+    *input = agent_bytes(item->parameters, "input");
+    if (!agent_flag(item->parameters, "prehashed"))
+        *input = signer_input(&key->signer, *input, item->signature.hash);
     else if (!md)
         return km_fail(error, KM_ERR_ARG,
                        "key '%s' needs the whole message" KM_REMEDY "omit `prehashed`", key->label);
-    else if (message->input.len != (size_t)EVP_MD_get_size(md))
+    else if (input->len != (size_t)EVP_MD_get_size(md))
         return km_fail(error, KM_ERR_ARG, "with `prehashed`, `input` must be a %s hash",
                        key->signer.mech->md);
 
+    return KM_OK;
+}
+
+/* Prepares the request to verify `mac`, or to sign if that is NULL. The next item may select
+ * another version, so this one keeps what it needs of key->signer. */
+static enum km_err begin_request(const struct transit_key *key, struct transit_item *item,
+                                 const ProtobufCBinaryData *mac, transit_step_fn *next,
+                                 struct km_error *error)
+{
+    const struct signer *signer = &key->signer;
+    const ProtobufCBinaryData id = signer->object->id;
+
+    if (id.len != sizeof(item->signature.id))
+        return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
+
+    KM_TRY(signer_begin(signer, item->signature.input, mac, &item->signature.request, error));
+
+    item->signature.version = signer->object->key_version;
+    item->signature.signer =
+        (struct signer){.mech = signer->mech, .is_for_jwt = signer->is_for_jwt};
+    if (signer->public_key && EVP_PKEY_up_ref(signer->public_key) == 1)
+        item->signature.signer.public_key = signer->public_key;
+
+    item->use = &item->signature.request.use;
+    item->use->key.id.data = memcpy(item->signature.id, id.data, id.len);
+    item->next = next;
     return KM_OK;
 }
 
@@ -144,60 +164,83 @@ static enum km_err select_for_signing(struct transit_key *key, uint32_t number,
     return KM_OK;
 }
 
-static enum km_err sign(struct transit_key *key, const json_t *item, bool is_for_hmac, json_t **ret,
-                        struct km_error *error)
+static enum km_err finish_signing(struct transit_key *, struct transit_item *item,
+                                  struct km_error *error)
 {
-    struct message message = {.is_for_hmac = is_for_hmac};
+    const struct signer *signer = &item->signature.signer;
+    const uint32_t version = item->signature.version;
     KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData signature = {0};
 
-    KM_TRY(select_for_signing(key, agent_number(item, "key_version"), error));
-    KM_TRY(prepare(key, item, &message, error));
-    KM_TRY(signer_try_sign(&key->signer, message.input, &signature, error));
+    KM_TRY(signer_finish_sign(signer, item->signature.input, &item->signature.request, &signature,
+                              error));
 
-    uint32_t version = key->signer.object->key_version;
-    json_t *text = transit_encode(version, signature, is_on(item, IS_JWS));
+    json_t *text = transit_encode(version, signature, signer->is_for_jwt);
 
-    if (is_for_hmac)
-        *ret = json_pack("{s:o}", "hmac", text);
+    if (signer->mech->scheme == KM_MS_HMAC)
+        item->result = json_pack("{s:o}", "hmac", text);
     else
-        *ret = json_pack("{s:o, s:I}", "signature", text, "key_version", (json_int_t)version);
+        item->result =
+            json_pack("{s:o, s:I}", "signature", text, "key_version", (json_int_t)version);
     return KM_OK;
 }
 
-enum km_err transit_sign(struct transit_key *key, const json_t *item, json_t **ret,
-                         struct km_error *error)
+static enum km_err sign(struct transit_key *key, struct transit_item *item, bool is_for_hmac,
+                        struct km_error *error)
 {
-    return sign(key, item, false /* is_for_hmac */, ret, error);
+    KM_TRY(select_for_signing(key, agent_number(item->parameters, "key_version"), error));
+    KM_TRY(prepare(key, item, is_for_hmac, error));
+
+    return begin_request(key, item, NULL /* mac */, finish_signing, error);
 }
 
-enum km_err transit_hmac(struct transit_key *key, const json_t *item, json_t **ret,
-                         struct km_error *error)
+enum km_err transit_sign(struct transit_key *key, struct transit_item *item, struct km_error *error)
 {
-    return sign(key, item, true /* is_for_hmac */, ret, error);
+    return sign(key, item, false /* is_for_hmac */, error);
 }
 
-enum km_err transit_verify(struct transit_key *key, const json_t *item, json_t **ret,
+enum km_err transit_hmac(struct transit_key *key, struct transit_item *item, struct km_error *error)
+{
+    return sign(key, item, true /* is_for_hmac */, error);
+}
+
+static enum km_err finish_verifying(struct transit_key *, struct transit_item *item,
+                                    struct km_error *error)
+{
+    bool is_valid = false;
+
+    KM_TRY(signer_finish_mac(&item->signature.request, &is_valid, error));
+
+    item->result = json_pack("{s:b}", "valid", is_valid);
+    return KM_OK;
+}
+
+enum km_err transit_verify(struct transit_key *key, struct transit_item *item,
                            struct km_error *error)
 {
-    struct message message = {.is_for_hmac = agent_bytes(item, "hmac").len > 0};
-    const char *name = message.is_for_hmac ? "hmac" : "signature";
+    const json_t *parameters = item->parameters;
+    const bool is_for_hmac = agent_bytes(parameters, "hmac").len > 0;
+    const char *name = is_for_hmac ? "hmac" : "signature";
     uint32_t version = 0;
     bool is_valid = false;
 
-    if (message.is_for_hmac == (agent_bytes(item, "signature").len > 0))
+    if (is_for_hmac == (agent_bytes(parameters, "signature").len > 0))
         return km_fail(error, KM_ERR_ARG, "expected either `signature` or `hmac`");
 
-    json_auto_t *decoded =
-        agent_decode_versioned(km_json_text(item, name), is_on(item, IS_JWS), &version);
-    if (!decoded)
+    item->decoded =
+        agent_decode_versioned(km_json_text(parameters, name), is_on(parameters, IS_JWS), &version);
+    if (!item->decoded)
         return km_fail(error, KM_ERR_ARG, "`%s` must be vault:vVERSION: and base64", name);
 
     KM_TRY(transit_key_select(key, version, error));
-    KM_TRY(prepare(key, item, &message, error));
+    KM_TRY(prepare(key, item, is_for_hmac, error));
 
-    ProtobufCBinaryData value = km_bytes(json_string_value(decoded), json_string_length(decoded));
-    KM_TRY(signer_verify(&key->signer, message.input, value, &is_valid, error));
+    const ProtobufCBinaryData value =
+        km_bytes(json_string_value(item->decoded), json_string_length(item->decoded));
+    if (!key->signer.public_key)
+        return begin_request(key, item, &value, finish_verifying, error);
 
-    *ret = json_pack("{s:b}", "valid", is_valid);
+    KM_TRY(signer_verify(&key->signer, item->signature.input, value, &is_valid, error));
+
+    item->result = json_pack("{s:b}", "valid", is_valid);
     return KM_OK;
 }

@@ -84,18 +84,23 @@ enum cli_exit key_match_at(const struct key_source *source, struct key_selector 
     return CLI_LOGGED(key_match, source, selector, ret);
 }
 
+static struct key_list required; /* the result of key_require_one */
+
 const Kmw__KeyInfo *key_require_one(struct login *login, struct key_selector *selector)
 {
-    static struct key_list list;
+    static Kmw__KeyShow show = KMW__KEY_SHOW__INIT;
     struct km_error error = {0};
 
-    assert(list.n == 0);
+    if (!selector->show) /* most commands go on with key_require_versions */
+        selector->show = &show;
+
+    assert(required.n == 0);
     assert(selector->id || selector->label || selector->object);
 
-    enum cli_exit code = cli_status_of(key_resolve(login, selector, &list, &error));
+    enum cli_exit code = cli_status_of(key_resolve(login, selector, &required, &error));
     if (code != CLI_OK)
         cli_exit(cli_fail(code, &error));
-    return list.keys[0];
+    return required.keys[0];
 }
 
 enum cli_exit key_fetch_versions(struct login *login, ProtobufCBinaryData id, Kmw__Reply **ret)
@@ -110,6 +115,10 @@ enum cli_exit key_fetch_versions(struct login *login, ProtobufCBinaryData id, Km
 const Kmw__KeyShowReply *key_require_versions(struct login *login, const Kmw__KeyInfo *key)
 {
     static Kmw__Reply *reply;
+    const Kmw__KeyShowReply *show = key_list_get_show(&required, key);
+
+    if (show)
+        return show;
 
     assert(!reply);
     cli_exit_on_failure(key_fetch_versions(login, key->id, &reply));
@@ -130,8 +139,10 @@ const Kmw__KeyInfo *key_require_selected(struct login *login, const struct key_s
                                          unsigned *number, const Kmw__KeyShowReply **ret_versions)
 {
     struct key_selector for_use = *selector;
+    Kmw__KeyShow show = key_show_for_signing(NULL /* key */);
 
     for_use.needs_private_keys = true;
+    for_use.show = &show;
 
     const Kmw__KeyInfo *named = key_require_one(login, &for_use);
     if (named->class_ == CKO_PUBLIC_KEY && !for_use.object && !for_use.fingerprint)

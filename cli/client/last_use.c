@@ -83,6 +83,8 @@ struct last_use last_use_fetch(const struct key_source *source, Kmw__KeyInfo *co
     KM_CLEANUP(km_freep) Kmw__KeyInfo **sorted = km_calloc(n + 1, sizeof(*sorted));
     struct survey survey = {.objects = sorted};
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct last_use use = {0};
     char time[KM_TIME_SIZE];
 
@@ -94,7 +96,14 @@ struct last_use last_use_fetch(const struct key_source *source, Kmw__KeyInfo *co
 
     qsort(sorted, survey.n, sizeof(*sorted), compare_ids);
 
-    const Kmw__ServerListReply *list = cluster_call_or_exit(&body.base)->server_list;
+    /* A login has a client of its own, and a second one would have to connect first. */
+    if (source->login)
+        cli_exit_on_failure(
+            CLI_LOGGED(login_try_call, source->login, &request, false /* is_change */, &reply));
+    else
+        cli_exit_on_failure(CLI_LOGGED(cluster_try_call, cluster_connect(), &request, &reply));
+
+    const Kmw__ServerListReply *list = reply->server_list;
 
     for (size_t i = 0; i < list->n_servers; i++)
         if (!ask_server(&survey, *source, list->servers[i]))

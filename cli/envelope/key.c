@@ -70,20 +70,13 @@ bool envelope_is_compromised(struct login *login, const struct envelope_key *key
     return version && version->state == KMW__KEY_STATE__KEY_COMPROMISED;
 }
 
-enum cli_exit envelope_find_current(struct login *login, const struct envelope_key *key,
-                                    struct envelope_key *ret, struct km_error *error)
+/* Returns `key` at the version that is current in `show`. */
+static struct envelope_key current_of(const struct login *login, const struct envelope_key *key,
+                                      const Kmw__KeyShowReply *show)
 {
     struct envelope_key found = *key;
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-
-    enum cli_exit code = cli_status_of(key_request_show(login, reference_to(key), &reply, error));
-    if (code != CLI_OK) {
-        explain_missing_key(login, key, error);
-        return code;
-    }
-
-    const Kmw__KeyInfo *current = reply->key_show->key;
-    const Kmw__KeyInfo *newest = reply->key_show->versions[reply->key_show->n_versions - 1];
+    const Kmw__KeyInfo *current = show->key;
+    const Kmw__KeyInfo *newest = show->versions[show->n_versions - 1];
     bool is_waiting = newest->awaits_backup && newest->state == KMW__KEY_STATE__KEY_PRE_ACTIVATION;
 
     snprintf(found.cluster, sizeof(found.cluster), "%s", login_get_cluster(login));
@@ -93,8 +86,21 @@ enum cli_exit envelope_find_current(struct login *login, const struct envelope_k
     found.version = current->key_version;
     found.is_current = current->is_current;
     found.successor = is_waiting ? newest->key_version : 0;
-    *ret = found;
+    return found;
+}
 
+enum cli_exit envelope_find_current(struct login *login, const struct envelope_key *key,
+                                    struct envelope_key *ret, struct km_error *error)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = cli_status_of(key_request_show(login, reference_to(key), &reply, error));
+    if (code != CLI_OK) {
+        explain_missing_key(login, key, error);
+        return code;
+    }
+
+    *ret = current_of(login, key, reply->key_show);
     return CLI_OK;
 }
 
@@ -102,11 +108,12 @@ enum cli_exit envelope_find_key(struct login *login, const char *label, struct e
                                 struct km_error *error)
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    Kmw__KeyShow show = KMW__KEY_SHOW__INIT;
+    const struct key_selector selector = {.label = label, .show = &show};
     Kmw__Object *object = NULL;
 
-    enum cli_exit code =
-        cli_status_of(key_resolve_object(login, (struct key_selector){.label = label},
-                                         &(uint64_t){CKO_SECRET_KEY}, 1, &reply, &object, error));
+    enum cli_exit code = cli_status_of(key_resolve_object(
+        login, selector, &(uint64_t){CKO_SECRET_KEY}, 1, &reply, &object, error));
     if (error->rv == CKR_OBJECT_HANDLE_INVALID)
         km_error_set(error,
                      "token '%s' has no AES key '%s', or the policy hides it, or it lacks "
@@ -127,7 +134,11 @@ enum cli_exit envelope_find_key(struct login *login, const char *label, struct e
     snprintf(key.token, sizeof(key.token), "%s", login_get_token(login));
     snprintf(key.label, sizeof(key.label), "%s", label);
     memcpy(key.series, object->series.data, sizeof(key.series));
-    return envelope_find_current(login, &key, ret, error);
+    if (!key_show_is_complete(reply->objects->show))
+        return envelope_find_current(login, &key, ret, error);
+
+    *ret = current_of(login, &key, reply->objects->show);
+    return CLI_OK;
 }
 
 bool envelope_is_same_key(const struct envelope_key *a, const struct envelope_key *b)

@@ -184,10 +184,17 @@ static bool is_its_certificate(const struct options *opt, const struct target *t
 static void print_copies(struct login *login, const struct options *opt,
                          const struct target *target)
 {
+    const Kmw__KeyShowReply *show = target->show;
+    KM_CLEANUP(km_freep) ProtobufCBinaryData *values = km_calloc(show->n_versions, sizeof(*values));
+    const struct key_selector selector = {.fingerprints = values,
+                                          .n_fingerprints = show->n_versions};
     KM_CLEANUP(key_list_free) struct key_list list = {0};
     size_t n = 0;
 
-    cli_exit_on_failure(key_find_with_login(login, &(struct key_selector){0}, &list));
+    for (size_t i = 0; i < show->n_versions; i++)
+        values[i] = show->versions[i]->fingerprint;
+
+    cli_exit_on_failure(key_find_with_login(login, &selector, &list));
     for (size_t i = 0; i < list.n; i++)
         if (is_copy(opt, target, list.keys[i]))
             list.keys[n++] = list.keys[i];
@@ -200,17 +207,41 @@ static void print_copies(struct login *login, const struct options *opt,
     }
 }
 
+/* Lists, in order, at least the certificates with the key's label or a CKA_ID of its versions. One
+ * may appear twice. */
+static void find_certificates(struct login *login, const struct target *target,
+                              struct key_list *ret)
+{
+    const Kmw__KeyShowReply *show = target->show;
+    KM_CLEANUP(km_freep) ProtobufCBinaryData *ids = km_calloc(show->n_versions, sizeof(*ids));
+    struct key_selector by_id = {.wants_certificates = true, .cka_ids = ids};
+    const struct key_selector by_label = {.wants_certificates = true,
+                                          .label_bytes = target->listed->label};
+
+    for (size_t i = 0; i < show->n_versions; i++)
+        if (show->versions[i]->cka_id.len > 0)
+            ids[by_id.n_cka_ids++] = show->versions[i]->cka_id;
+
+    if (by_id.n_cka_ids > 0)
+        cli_exit_on_failure(key_find_with_login(login, &by_id, ret));
+    if (by_label.label_bytes.len > 0)
+        cli_exit_on_failure(key_find_with_login(login, &by_label, ret));
+    key_list_sort(ret);
+}
+
 static void print_remaining_certificates(struct login *login, const struct options *opt,
                                          const struct target *target)
 {
-    const struct key_selector selector = {.wants_certificates = true};
     KM_CLEANUP(key_list_free) struct key_list list = {0};
     size_t n = 0;
 
-    cli_exit_on_failure(key_find_with_login(login, &selector, &list));
-    for (size_t i = 0; i < list.n; i++)
-        if (is_its_certificate(opt, target, list.keys[i]))
+    find_certificates(login, target, &list);
+    for (size_t i = 0; i < list.n; i++) {
+        bool is_repeated = n > 0 && km_bytes_equal(list.keys[i]->id, list.keys[n - 1]->id);
+
+        if (!is_repeated && is_its_certificate(opt, target, list.keys[i]))
             list.keys[n++] = list.keys[i];
+    }
 
     km_result_set("certificates_left=%zu", n);
     if (n > 0) {

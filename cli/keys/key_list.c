@@ -217,6 +217,9 @@ static enum cli_exit match_into(struct listing *listing, const struct key_source
     KM_CLEANUP(key_list_free)
     struct key_list list = {.consume = selector.label ? NULL : take_page, .arg = listing};
 
+    if (!selector.label)
+        selector.label_prefix = listing->prefix;
+
     KM_TRY(key_match_at(source, &selector, &list));
     take_page(listing, list.keys, list.n);
     return CLI_OK;

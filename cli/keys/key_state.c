@@ -334,10 +334,11 @@ static enum cli_exit check_fingerprint(const Kmw__TokenInfo *token, const struct
                                        ProtobufCBinaryData fingerprint)
 {
     const struct key_source source = source_of(token);
+    const struct key_selector selector = {.fingerprints = &fingerprint, .n_fingerprints = 1};
     KM_CLEANUP(key_list_free) struct key_list list = {0};
     size_t n = 0;
 
-    KM_TRY(key_find_in(source.client, source.token, &(struct key_selector){0}, &list));
+    KM_TRY(key_find_in(source.client, source.token, &selector, &list));
     for (size_t i = 0; i < list.n; i++)
         if (km_bytes_equal(list.keys[i]->fingerprint, fingerprint))
             list.keys[n++] = list.keys[i];

@@ -221,7 +221,7 @@ static enum cli_exit print_list(struct login *login, const char *prefix, bool is
     struct km_error error = {0};
     KM_CLEANUP(secret_list_fini) struct secret_list list = {0};
 
-    enum km_err err = secret_list(login, prefix, &list, &error);
+    enum km_err err = secret_list(login, prefix, false /* folds_directories */, &list, &error);
     if (err)
         return secret_log_failure(NULL, err, &error);
     if (list.n == 0 && prefix[0] != '\0')

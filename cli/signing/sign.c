@@ -249,7 +249,7 @@ static enum cli_exit try_versions(const struct command *command, const Kmw__KeyS
 static enum cli_exit find_version(const struct command *command, ProtobufCBinaryData input,
                                   ProtobufCBinaryData signature, uint32_t *ret)
 {
-    const Kmw__Key key = key_reference(command->versions->key->id, 0 /* version */);
+    Kmw__Key key = key_reference(command->versions->key->id, 0 /* version */);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_error error = {0};
 
@@ -259,7 +259,8 @@ static enum cli_exit find_version(const struct command *command, ProtobufCBinary
 
     /* The server may lag, so the leader may know a further version. */
     enum cli_exit code =
-        cli_status_of(key_request_show_confirmed(command->signer.login, key, &reply, &error));
+        cli_status_of(key_request_show_as(command->signer.login, key_show_for_signing(&key),
+                                          true /* is_confirmed */, &reply, &error));
     if (code != CLI_OK)
         return cli_fail_in(code, &error, "cannot verify %s", command->io.input_name);
 

@@ -215,7 +215,7 @@ class Transit(ProductionCase):
         self.post("verify/ec", 400, **self.signed)
         self.assertEqual(self.post("keys/aes/rotate")["min_decryption_version"], 2)
 
-    def test_signing_costs_two_requests_and_follows_each_change_at_once(self):
+    def test_signing_costs_one_request_and_follows_each_change_at_once(self):
         self.set_up()
 
         def cost_of(path):
@@ -225,7 +225,7 @@ class Transit(ProductionCase):
 
         for path, key in ("sign/ec", "ec"), ("hmac/mac", "mac"):
             # The servers also count the agent's background requests.
-            self.assertEqual(statistics.median_low(cost_of(path) for _ in range(7)), 2)
+            self.assertEqual(statistics.median_low(cost_of(path) for _ in range(7)), 1)
 
             self.key_command("suspend", key)
             self.post(path, 403, input=TEXT)

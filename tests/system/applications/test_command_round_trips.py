@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A short command takes a few round trips, however much its token holds."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+from fixture import USER_PIN, wait_until
+from fixture.agent import write_private
+from fixture.forwarder import Forwarder
+
+from .test_round_trips import RoundTripTest
+
+HANDSHAKE = 2
+SERVER_LIST = 1
+
+
+class CommandRoundTrips(RoundTripTest):
+    def start(self, size):
+        self.cluster = cluster = self.start_cluster(size)
+        self.user = cluster.new_token()
+        self.links = [self.enterContext(Forwarder(cluster, server)) for server in cluster.servers]
+        self.pin_file = cluster.directory / "user-pin"
+        write_private(self.pin_file, USER_PIN)
+        (cluster.directory / "text").write_text("a text")
+
+        self.keymoot("key create signer --algorithm ec-p256")
+        self.keymoot("key create cipher --algorithm aes-256")
+        self.assert_ok(self.user.put_secret("few/a", b"value"))
+
+    def keymoot(self, line):
+        """`@` stands for the cluster's directory."""
+        words = line.replace("@", f"{self.cluster.directory}/").split()
+        options = "--token", "shared", "--pin-file", self.pin_file
+        return self.cluster.run(*words, *options, config=self.cluster.directory / "client.conf")
+
+    def test_a_short_command_sends_a_few_requests_and_gets_no_other_objects(self):
+        def fill(first):
+            user = self.user.clone()
+            for i in range(first, 300, 8):
+                user.generate_aes(LABEL=b"%d" % i)
+                self.assert_ok(user.put_secret(f"many/{i}", b"value"))
+
+        self.maxDiff = None
+        self.start(size=1)
+        for _ in range(5):
+            self.keymoot("key rotate signer --promote --yes")
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(fill, range(8)))
+        (key, *_) = json.loads(self.keymoot("key list signer --json"))["keys"]
+
+        excesses = {}
+        for line, n_requests in {
+            "sign @text --key signer --out @signature": 2,
+            "verify @text --key signer --signature @signature": 1,
+            "key public signer": 1,
+            "encrypt @text --key cipher --out @encrypted": 2,
+            "decrypt @encrypted --out @decrypted": 2,
+            "secret get few/a": 2,
+            "secret put few/b --generate hex": 2,
+            "secret list few/": 1,
+            f"key uri {key['fingerprint']}": 5,
+            "key show signer": 4,
+            "key destroy signer --yes": 9,
+        }.items():
+            before, n_bytes = self.cluster.count_requests(), self.links[0].n_bytes
+            self.keymoot(line)
+            n_bytes = self.links[0].n_bytes - n_bytes
+
+            # The lookup or registration inside the login takes no round trip of its own.
+            sent = self.cluster.count_requests() - before
+            count = sent.total() - SERVER_LIST - (not line.startswith(("decrypt", "secret get")))
+
+            if count > n_requests or n_bytes > 30000:
+                excesses[line] = sent, n_bytes
+
+        self.assertEqual(excesses, {})
+
+    def test_a_command_asks_a_majority_for_the_list_of_servers_only_once(self):
+        def is_short():
+            count = self.count(lambda: self.keymoot("secret get few/a"))
+            return count <= 2 * (HANDSHAKE + SERVER_LIST) + 2
+
+        # On a slow machine, a request may go to two servers, or a greeting be sent by itself.
+        self.start(size=3)
+        wait_until(is_short, "a command takes eight round trips")
