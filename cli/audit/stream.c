@@ -11,24 +11,35 @@
 
 #include <inttypes.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/param.h>
 
 enum verdict { UNKNOWN, SELECTED, REJECTED };
 
 /* --- pages --- */
 
+/* The loop has no early exit, so that the compiler can use vector instructions. */
+static bool is_printable(const char *text, size_t len)
+{
+    uint8_t has_other = 0;
+
+    for (size_t i = 0; i < len; i++)
+        has_other |= (uint8_t)(text[i] - ' ') > '~' - ' ';
+    return !has_other;
+}
+
 /* Reads the line at `offset`. Returns false unless it is a valid record. */
 static bool parse_record(const Kmw__AuditReadReply *page, size_t offset, struct audit_record *ret)
 {
     const char *line = (const char *)page->lines.data + offset;
-    size_t len = 0;
+    const char *newline = memchr(line, '\n', page->lines.len - offset);
 
-    while (offset + len < page->lines.len && line[len] >= ' ' && line[len] <= '~')
-        len++;
+    if (!newline)
+        return false;
 
     ret->line = line;
-    ret->len = len + 1;
-    return offset + len < page->lines.len &&
+    ret->len = (size_t)(newline + 1 - line);
+    return is_printable(line, ret->len - 1) &&
            km_audit_line_parse(line, ret->len, &ret->link, NULL) == KM_OK;
 }
 

@@ -12,6 +12,7 @@
 #include "common/util/hash_table.h"
 
 #include <pthread.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -20,6 +21,8 @@
 #define BYTES_MAX (32 * 1024 * 1024)
 #define IDLE_MS (10 * 60 * 1000)
 #define COMPRESSION_LEVEL 1
+#define READERS_MAX 4 /* of about 3 MiB each */
+#define READER_IDLE_MS 5000
 
 struct entry {
     struct km_audit_cache_key key;
@@ -30,9 +33,18 @@ struct entry {
     char compressed[];
 };
 
+struct waiting_reader {
+    struct km_audit_reader *reader; /* NULL: the slot is free */
+    char dir[PATH_MAX];
+    uint64_t from;
+    uint64_t to;
+    int64_t until_ms;
+};
+
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static struct entry *entries;
 static size_t bytes;
+static struct waiting_reader readers[READERS_MAX];
 
 bool km_audit_cache_identify(const char *dir, struct km_audit_cache_key *key)
 {
@@ -139,5 +151,49 @@ void km_audit_cache_put(const struct km_audit_cache_key *key, const void *value,
     pthread_mutex_lock(&lock);
     if (!add(entry))
         free(entry);
+    pthread_mutex_unlock(&lock);
+}
+
+/* --- readers --- */
+
+void km_audit_cache_put_reader(const char *dir, uint64_t from, uint64_t to,
+                               struct km_audit_reader *reader)
+{
+    pthread_mutex_lock(&lock);
+    for (struct waiting_reader *slot = readers; reader && slot < readers + READERS_MAX; slot++) {
+        if (slot->reader)
+            continue;
+
+        slot->reader = KM_TAKE(reader);
+        snprintf(slot->dir, sizeof(slot->dir), "%s", dir);
+        slot->from = from;
+        slot->to = to;
+        slot->until_ms = km_now_ms() + READER_IDLE_MS;
+    }
+    pthread_mutex_unlock(&lock);
+
+    km_audit_reader_close(reader);
+}
+
+/* `to` must match, because a reader may have buffered later records before they were durable. */
+struct km_audit_reader *km_audit_cache_take_reader(const char *dir, uint64_t from, uint64_t to)
+{
+    struct km_audit_reader *reader = NULL;
+
+    pthread_mutex_lock(&lock);
+    for (struct waiting_reader *slot = readers; !reader && slot < readers + READERS_MAX; slot++)
+        if (slot->from == from && slot->to == to && strcmp(slot->dir, dir) == 0)
+            reader = KM_TAKE(slot->reader);
+    pthread_mutex_unlock(&lock);
+
+    return reader;
+}
+
+void km_audit_cache_expire_readers(void)
+{
+    pthread_mutex_lock(&lock);
+    for (struct waiting_reader *slot = readers; slot < readers + READERS_MAX; slot++)
+        if (slot->reader && km_now_ms() >= slot->until_ms)
+            km_audit_reader_close(KM_TAKE(slot->reader));
     pthread_mutex_unlock(&lock);
 }

@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Keeps what searches have computed from closed segments, in at most 32 MiB of the process's
- * memory. Any thread.
+ * memory, and the readers with which they will continue. Any thread.
  */
 #pragma once
+
+#include "common/audit/reader.h"
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -28,3 +30,14 @@ void *km_audit_cache_get(const struct km_audit_cache_key *key);
 
 /* Stores a copy of `value`, if there is room. */
 void km_audit_cache_put(const struct km_audit_cache_key *key, const void *value, size_t len);
+
+/* Takes over a reader of `dir` that has read all records before `from`, for the page that continues
+ * from there to `to`. A new reader would have to decompress the segment from its start. */
+void km_audit_cache_put_reader(const char *dir, uint64_t from, uint64_t to,
+                               struct km_audit_reader *reader);
+
+/* Returns the reader that was put with these arguments, which the caller closes, or NULL. */
+struct km_audit_reader *km_audit_cache_take_reader(const char *dir, uint64_t from, uint64_t to);
+
+/* Closes the readers that have waited for some seconds. Call it regularly. */
+void km_audit_cache_expire_readers(void);

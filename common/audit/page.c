@@ -74,6 +74,7 @@ struct scan {
     bool uses_digests;
 
     struct km_audit_reader *reader;
+    bool is_paused; /* the page is complete, and the reader is at the start of the next one */
     struct km_audit_repeats kinds;
     struct km_audit_chain chain; /* page->last */
     struct digest_task ahead;    /* of a later segment; the cache may have no room for it */
@@ -432,8 +433,12 @@ static enum km_err fill_page(struct scan *scan, struct km_error *error)
             return KM_OK;
 
         page->last = scan->chain.sequence;
-        if (page->last == request->to || page->len > KM_AUDIT_PAGE_MAX - KM_AUDIT_LINE_MAX ||
-            (scan->end_ms != NO_END && km_now_ms() >= scan->end_ms))
+        if (page->last == request->to)
+            return KM_OK;
+
+        scan->is_paused = page->len > KM_AUDIT_PAGE_MAX - KM_AUDIT_LINE_MAX ||
+                          (scan->end_ms != NO_END && km_now_ms() >= scan->end_ms);
+        if (scan->is_paused)
             return KM_OK;
 
         err = next_record(scan, page->last + 1, &record, &link, error);
@@ -459,7 +464,9 @@ static enum km_err scan_log(struct scan *scan, struct km_error *error)
         !(scan->lines = reallocarray(NULL, KM_AUDIT_PAGE_LINES_MAX, sizeof(*scan->lines))))
         return fail_memory(scan->dir, error);
 
-    enum km_err err = km_audit_reader_open(scan->dir, start, &scan->reader, error);
+    enum km_err err = KM_OK;
+    if (!scan->reader)
+        err = km_audit_reader_open(scan->dir, start, &scan->reader, error);
     if (!err)
         err = fill_page(scan, error);
     return err == KM_ERR_NOT_FOUND ? KM_OK : err;
@@ -501,6 +508,10 @@ enum km_err km_audit_page_read(const char *dir, const Kmw__AuditRead *request,
     *page = (struct km_audit_page){
         .lines = page->lines, .skipped = page->skipped, .skipped_since_ms = page->skipped_since_ms};
 
+    scan.reader = km_audit_cache_take_reader(dir, request->from, request->to);
     KM_TRY(scan_log(&scan, error));
+    if (scan.is_paused)
+        km_audit_cache_put_reader(dir, page->last + 1, request->to, KM_TAKE(scan.reader));
+
     return scan.n_lines > 0 ? put_skipped(&scan, error) : KM_OK;
 }

@@ -12,6 +12,7 @@
  */
 #include "config.h"
 
+#include "common/audit/cache.h"
 #include "common/audit/page.h"
 #include "common/client/client.h"
 #include "common/util/clock.h"
@@ -463,6 +464,7 @@ unsigned km_job_maintain_audit(void *arg)
     const struct km_job_env *env = upkeep->env;
 
     km_audit_watch_disk(env->audit, raft_bytes(env));
+    km_audit_cache_expire_readers();
 
     /* Until the store has caught up, it has an older head and an older policy. */
     if (!upkeep->is_compared &&

@@ -7,6 +7,8 @@
 #include "tests/unit/unit.h"
 #include "tests/unit/wait.h"
 
+#include "common/audit/cache.h"
+#include "common/audit/page.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
@@ -544,6 +546,47 @@ static void a_reader_starts_anywhere_and_follows_the_writer(void **state)
     km_audit_reader_close(reader);
     assert_int_equal(km_audit_find_time(dir, 1000000), 0);
     assert_true(km_audit_find_time(dir, km_utc_ms() + KM_DAY_MS) > 1300);
+}
+
+static void pages_continue_with_or_without_the_previous_reader(void **state)
+{
+    (void)state;
+    static char lines[KM_AUDIT_PAGE_MAX];
+    Kmw__AuditRead request = KMW__AUDIT_READ__INIT;
+    struct km_audit_chain chain = {0};
+
+    open_log();
+    for (int i = 0; i < 2; i++) {
+        put(5000);
+        km_audit_log_close_segment(audit->log);
+    }
+    assert_int_equal(km_audit_log_compress(audit->log, &error), KM_OK);
+
+    request.server = 1;
+    request.to = committed.sequence;
+    for (unsigned n = 0; chain.sequence < request.to; n++) {
+        struct km_audit_page page = {.lines = lines};
+
+        request.from = chain.sequence + 1;
+        assert_null(km_audit_cache_take_reader(dir, request.from, request.to + 1));
+        if (n == 2) {
+            struct km_audit_reader *reader =
+                km_audit_cache_take_reader(dir, request.from, request.to);
+
+            assert_non_null(reader);
+            km_audit_reader_close(reader);
+        }
+
+        assert_int_equal(km_audit_page_read(dir, &request, &page, &error), KM_OK);
+        assert_int_equal(page.first, request.from);
+        for (const char *line = lines, *end; line < lines + page.len; line = end) {
+            end = strchr(line, '\n') + 1;
+            assert_int_equal(km_audit_line_check(line, (size_t)(end - line), &chain, NULL), KM_OK);
+        }
+        assert_int_equal(page.last, chain.sequence);
+    }
+
+    assert_null(km_audit_cache_take_reader(dir, request.to + 1, request.to));
 }
 
 static void assert_gap_is_recorded(const char *cause)
@@ -1091,6 +1134,7 @@ int main(void)
         TEST(compression_keeps_every_record_in_under_64_bytes),
         TEST(an_interrupted_compression_is_repeated),
         TEST(compression_keeps_an_edited_record_invalid),
+        TEST(pages_continue_with_or_without_the_previous_reader),
         TEST(a_reader_starts_anywhere_and_follows_the_writer),
         TEST(records_are_dropped_after_their_retention),
         TEST(a_wrong_clock_drops_nothing_and_holds_up_nothing),
