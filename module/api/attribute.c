@@ -6,7 +6,7 @@
  * modifiable attribute is fetched from a server on every read, so that no application sees a
  * value older than one that another application has set. Three cases reuse the previous fetch:
  * reading a value right after its length, reading an object that the session's search has just
- * returned, and reading an object of a listing (module/core/listing.c).
+ * returned, and reading the names of a listed object (module/core/listing.c).
  *
  * Attributes that cannot change come from the cache; at worst the object was destroyed a moment
  * ago. Secret attributes are never cached for this purpose. Runs under the session's lock.
@@ -136,23 +136,40 @@ CK_RV km_object_secret_value(struct km_session *session, CK_OBJECT_HANDLE handle
     return km_buffer_add(ret, value->data, value->len, SIZE_MAX);
 }
 
-/* True in the three cases that the top of the file describes. */
-static bool may_reuse_fetch(const struct km_session *session, CK_OBJECT_HANDLE handle,
-                            bool wants_values)
+/* Which modifiable attributes may come from the previous fetch; see the top of the file. */
+enum reuse {
+    REUSE_NONE,
+    REUSE_LISTED, /* those for which km_listing_may_answer is true */
+    REUSE_ALL,
+};
+
+static enum reuse reuse_of(const struct km_session *session, CK_OBJECT_HANDLE handle,
+                           bool wants_values)
 {
     KM_MODULE_LOCK_GUARD();
     const struct km_object_entry *object = km_object_entry_get(handle);
 
     if (!object || object->token != session->token || object->session != KM_SESSION_NONE)
-        return false;
-    if (km_listing_is_current(object))
-        return true;
+        return REUSE_NONE;
 
     const struct km_cached_object *cached = object->cached;
-    return cached && cached->token_version == session->token->version &&
-           km_boot_ms() - cached->read_ms < KM_CACHE_VALID_MS &&
-           ((wants_values && cached == session->size_queried) ||
-            km_find_has_returned(&session->find, handle));
+    bool is_listed = km_listing_is_current(object);
+    bool is_recent = cached && cached->token_version == session->token->version &&
+                     km_boot_ms() - cached->read_ms < KM_CACHE_VALID_MS;
+
+    if (is_recent && wants_values && cached == session->size_queried)
+        return REUSE_ALL;
+    if ((is_recent || is_listed) && km_find_has_returned(&session->find, handle))
+        return REUSE_ALL;
+    return is_listed ? REUSE_LISTED : REUSE_NONE;
+}
+
+static bool must_be_exact(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE type,
+                          enum reuse reuse)
+{
+    if (reuse == REUSE_ALL || (reuse == REUSE_LISTED && km_listing_may_answer(cached, type)))
+        return false;
+    return can_change(cached, type) && !must_fetch_secret(cached, type);
 }
 
 /* Returns a copy of the object that is recent enough for the attributes in `template`.
@@ -161,15 +178,14 @@ static CK_RV read_object(struct km_session *session, CK_OBJECT_HANDLE handle,
                          const CK_ATTRIBUTE *template, CK_ULONG count, bool wants_values,
                          struct km_cached_object **ret)
 {
-    bool may_reuse = may_reuse_fetch(session, handle, wants_values);
+    enum reuse reuse = reuse_of(session, handle, wants_values);
     bool is_exact = false;
 
     KM_TRY(km_remote_read_attributes(session, handle, false /* exact */, ret));
 
     for (CK_ULONG i = 0; i < count; i++)
-        is_exact |=
-            can_change(*ret, template[i].type) && !must_fetch_secret(*ret, template[i].type);
-    if (may_reuse || !is_exact || !(*ret)->is_token)
+        is_exact |= must_be_exact(*ret, template[i].type, reuse);
+    if (!is_exact || !(*ret)->is_token)
         return CKR_OK;
 
     km_cached_object_unref(KM_TAKE(*ret));

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * A listing is a search that finds many token objects. Java then reads their attributes one at a
- * time. The module answers those reads from the listing while:
+ * time. The module answers the reads that cannot hide a restriction from the listing while:
  *
  * - a server has confirmed within KM_CACHE_VALID_MS that the token and the policy are unchanged;
  * - this process has not tried to change the token since the listing began;
@@ -13,6 +13,7 @@
  */
 #include "module/core/listing.h"
 
+#include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 
 #define OBJECTS_MIN 8 /* after a search with fewer results, every read stays exact */
@@ -57,4 +58,26 @@ bool km_listing_is_current(const struct km_object_entry *object)
     return object->cached && object->listed.number > object->token->last_outdated_listing &&
            km_boot_ms() < object->listed.expires_ms &&
            km_token_entry_is_unchanged(object->token, object->cached->token_version);
+}
+
+bool km_listing_may_answer(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE type)
+{
+    switch (type) {
+    case CKA_LABEL:
+    case CKA_ID:
+    case CKA_SUBJECT:
+    case CKA_ISSUER:
+    case CKA_SERIAL_NUMBER:
+    case CKA_APPLICATION:
+    case CKA_OBJECT_ID:
+        return true;
+    default:
+        break;
+    }
+
+    /* A flag permits something, unless it is one that cannot be cleared, such as CKA_SENSITIVE. */
+    const struct km_attr_row *row = km_attr_row(type, cached->class, cached->key_type);
+
+    return row && row->kind == KM_ATTR_BOOL &&
+           km_cached_bool(cached, type, false) == ((row->flags & KM_AF_STICKY_TRUE) != 0);
 }

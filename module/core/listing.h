@@ -18,6 +18,9 @@ void km_listing_add_page(struct km_session *session);
  * token. */
 void km_listing_note_change(struct km_token_entry *token);
 
-/* True if `object` is from a listing, and any of its cached attributes may be returned. The caller
- * holds the module lock. */
+/* True if `object` is from a listing that may still be reused. The caller holds the module lock. */
 bool km_listing_is_current(const struct km_object_entry *object);
+
+/* True if a listing may supply this modifiable attribute: it is a name, or a flag that already has
+ * its restrictive value. Another process's restriction of any other must be seen at once. */
+bool km_listing_may_answer(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE type);
