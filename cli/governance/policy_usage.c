@@ -126,7 +126,11 @@ static uint64_t recorded_actions(const json_t *record, uint64_t actions, uint64_
 
     /* The module copied the key for operations that have no records. Without the right to export,
      * it leaves them to the servers. */
-    if (actions && json_object_get(json_object_get(record, "args"), "local_use_ms"))
+    const json_t *args = json_object_get(record, "args");
+
+    if (actions && json_object_get(args, "local_mac"))
+        return parse_actions(args, "local_mac");
+    if (actions && json_object_get(args, "local_use_ms"))
         return BIT(ENCRYPT) | BIT(DECRYPT);
     return actions;
 }

@@ -86,6 +86,19 @@ static bool update(struct km_symmetric_job *job, const uint8_t *in, size_t len)
     return true;
 }
 
+/* Starts `cipher` at `iv`. A context that has a cipher already has the key and the padding too. */
+static bool start(struct km_symmetric_job *job, const EVP_CIPHER *cipher, const uint8_t *iv,
+                  bool is_padded)
+{
+    if (EVP_CIPHER_CTX_get0_cipher(job->ctx))
+        return EVP_CipherInit_ex2(job->ctx, NULL, NULL, iv, job->is_encrypt, NULL) == 1;
+    if (EVP_CipherInit_ex2(job->ctx, cipher, job->key, iv, job->is_encrypt, NULL) != 1)
+        return false;
+
+    return EVP_CIPHER_get_block_size(cipher) == 1 ||
+           EVP_CIPHER_CTX_set_padding(job->ctx, is_padded) == 1;
+}
+
 /* --- block and feedback modes. A client may split a message, and chain the parts by the IV. --- */
 
 /* Processes the whole input. `iv` is NULL or one block. */
@@ -97,8 +110,7 @@ static CK_RV run_block_mode(struct km_symmetric_job *job, enum km_aes_mode mode,
 
     if (!cipher)
         return CKR_KEY_SIZE_RANGE;
-    if (EVP_CipherInit_ex2(job->ctx, cipher, job->key, iv, job->is_encrypt, NULL) != 1 ||
-        EVP_CIPHER_CTX_set_padding(job->ctx, is_padded) != 1 || !update(job, job->in, job->len))
+    if (!start(job, cipher, iv, is_padded) || !update(job, job->in, job->len))
         return CKR_FUNCTION_FAILED;
     if (EVP_CipherFinal_ex(job->ctx, job->out + job->out_len, &last) != 1)
         return is_padded && !job->is_encrypt ? CKR_ENCRYPTED_DATA_INVALID : CKR_FUNCTION_FAILED;
@@ -211,7 +223,7 @@ static CK_RV crypt_ctr(struct km_symmetric_job *job)
 
     memcpy(counter, job->m->iv.data, KM_BLOCK);
     while (done < job->len) {
-        if (EVP_CipherInit_ex2(job->ctx, cipher, job->key, counter, 1 /* encrypt */, NULL) != 1)
+        if (!start(job, cipher, counter, false /* is_padded */))
             return CKR_FUNCTION_FAILED;
 
         size_t n = km_symmetric_ctr_until_wrap(counter, bits, job->len - done);
@@ -236,8 +248,7 @@ static CK_RV crypt_chacha20(struct km_symmetric_job *job)
     uint64_t first = km_get_uint(&(struct km_reader){.data = iv->data, .len = iv->len}, bits / 8);
     if (blocks > 0 && blocks - 1 > (bits == 32 ? UINT32_MAX : UINT64_MAX) - first)
         return length_error(job);
-    if (EVP_CipherInit_ex2(job->ctx, job->algorithms->chacha20, job->key, iv->data, 1 /* encrypt */,
-                           NULL) != 1 ||
+    if (!start(job, job->algorithms->chacha20, iv->data, false /* is_padded */) ||
         !update(job, job->in, job->len))
         return CKR_FUNCTION_FAILED;
 
@@ -470,14 +481,17 @@ CK_RV km_symmetric_run(struct km_symmetric_job *job)
     if (job->len > KM_SYMMETRIC_LEN_MAX || job->m->aad.len > KM_SYMMETRIC_LEN_MAX)
         return length_error(job);
 
+    EVP_CIPHER_CTX **schedule = job->is_part ? job->schedule : NULL;
+
     job->out_len = 0;
-    job->ctx = EVP_CIPHER_CTX_new();
+    job->ctx = schedule && *schedule ? KM_TAKE(*schedule) : EVP_CIPHER_CTX_new();
     if (!job->ctx)
         return CKR_HOST_MEMORY;
 
     CK_RV rv = schemes[job->mech->scheme](job);
-    EVP_CIPHER_CTX_free(job->ctx);
-    job->ctx = NULL;
+    if (schedule && rv == CKR_OK)
+        *schedule = KM_TAKE(job->ctx);
+    EVP_CIPHER_CTX_free(KM_TAKE(job->ctx));
     km_openssl_clear_errors();
     return rv;
 }

@@ -67,6 +67,11 @@ struct km_symmetric_job {
      * their result. It must be equal to `in` or not overlap it. */
     uint8_t *out;
     size_t out_len;
+
+    /* May be NULL. For a part, this keeps the key schedule for later parts that have the same key,
+     * mechanism and direction. It starts as NULL, and the caller frees it with EVP_CIPHER_CTX_free.
+     */
+    EVP_CIPHER_CTX **schedule;
     EVP_CIPHER_CTX *ctx; /* private */
 };
 

@@ -28,7 +28,7 @@ static CK_RV finish(struct km_operation *op, const CK_BYTE *data, CK_ULONG data_
         return km_copy_out(NULL, len, out, out_len);
 
     KM_TRY(km_message_add(op, data, data_len));
-    KM_TRY(km_message_finish(op, hash, &digest, &len));
+    KM_TRY(km_message_finish(op, NULL, 0, hash, &digest, &len));
     return km_copy_out(digest, len, out, out_len);
 }
 

@@ -93,11 +93,7 @@ CK_RV C_MessageSignFinal(CK_SESSION_HANDLE hSession)
 static CK_RV verify(struct km_session *session, struct km_operation *op, const CK_BYTE *data,
                     CK_ULONG len, const CK_BYTE *signature, CK_ULONG signature_len)
 {
-    CK_RV rv = km_message_add(op, data, len);
-
-    if (rv == CKR_OK)
-        rv = km_verify_finish(session, op, signature, signature_len);
-    return km_message_end(op, rv);
+    return km_message_end(op, km_verify_finish(session, op, data, len, signature, signature_len));
 }
 
 CK_RV C_MessageVerifyInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,

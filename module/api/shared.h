@@ -23,10 +23,10 @@ CK_RV km_object_secret_value(struct km_session *session, CK_OBJECT_HANDLE handle
 CK_RV km_sign_finish(struct km_session *session, struct km_operation *op, const CK_BYTE *data,
                      CK_ULONG len, CK_BYTE *out, CK_ULONG *out_len);
 
-/* Verifies `signature` over the accumulated input. Does not end the operation. Errors: those of
- * C_Verify. */
-CK_RV km_verify_finish(struct km_session *session, struct km_operation *op,
-                       const CK_BYTE *signature, CK_ULONG signature_len);
+/* Verifies `signature` over the accumulated input and its `last` part. Does not end the operation.
+ * Errors: those of C_Verify. */
+CK_RV km_verify_finish(struct km_session *session, struct km_operation *op, const CK_BYTE *last,
+                       CK_ULONG last_len, const CK_BYTE *signature, CK_ULONG signature_len);
 
 /* Returns the user that is logged in to `token`, or KM_USER_NONE. */
 CK_USER_TYPE km_login_user(const struct km_token_entry *token);

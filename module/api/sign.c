@@ -7,9 +7,9 @@
  */
 #include "module/api/guard.h"
 #include "module/api/shared.h"
+#include "module/core/bulk.h"
 #include "module/core/local.h"
 #include "module/core/operation_init.h"
-#include "module/core/remote.h"
 
 CK_RV km_sign_finish(struct km_session *session, struct km_operation *op, const CK_BYTE *data,
                      CK_ULONG len, CK_BYTE *out, CK_ULONG *out_len)
@@ -24,9 +24,8 @@ CK_RV km_sign_finish(struct km_session *session, struct km_operation *op, const 
     if (!out || *out_len < km_local_block_len(op))
         return km_copy_out(NULL, km_local_block_len(op), out, out_len);
 
-    KM_TRY(km_message_add(op, data, len));
-    KM_TRY(km_message_finish(op, hash, &input, &input_len));
-    KM_TRY(km_remote_use(session, op, input, input_len, false /* part */, NULL, 0, &signature));
+    KM_TRY(km_message_finish(op, data, len, hash, &input, &input_len));
+    KM_TRY(km_bulk_sign_or_verify(session, op, input, input_len, NULL, 0, &signature));
     KM_REQUIRE(signature.len == km_local_block_len(op), CKR_DEVICE_ERROR);
     return km_copy_out(signature.data, signature.len, out, out_len);
 }

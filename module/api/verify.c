@@ -1,26 +1,26 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Verification functions (PKCS#11 v3.2 5.15). Signatures are verified in the module and MACs on
- * a server. The C_VerifySignature functions use the same operation as the C_Verify functions but
- * receive the signature first, so a session can have only one of the two active. Runs under the
- * session's lock.
+ * Verification functions (PKCS#11 v3.2 5.15). Signatures are verified in the module, and MACs
+ * where they are computed. The C_VerifySignature functions use the same operation as the C_Verify
+ * functions but receive the signature first, so a session can have only one of the two active. Runs
+ * under the session's lock.
  */
 #include "module/api/guard.h"
 #include "module/api/shared.h"
+#include "module/core/bulk.h"
 #include "module/core/local.h"
 #include "module/core/operation_init.h"
-#include "module/core/remote.h"
 
-CK_RV km_verify_finish(struct km_session *session, struct km_operation *op,
-                       const CK_BYTE *signature, CK_ULONG signature_len)
+CK_RV km_verify_finish(struct km_session *session, struct km_operation *op, const CK_BYTE *last,
+                       CK_ULONG last_len, const CK_BYTE *signature, CK_ULONG signature_len)
 {
     uint8_t hash[EVP_MAX_MD_SIZE];
     const uint8_t *data = NULL;
     size_t len = 0;
     KM_CLEANUP(km_buffer_free) struct km_buffer unused = {0};
 
+    KM_TRY(km_message_finish(op, last, last_len, hash, &data, &len));
     KM_REQUIRE(signature, signature_len == 0 ? CKR_SIGNATURE_LEN_RANGE : CKR_ARGUMENTS_BAD);
-    KM_TRY(km_message_finish(op, hash, &data, &len));
 
     /* Check the key's state again: it may have been revoked since the operation began. */
     KM_TRY(km_operation_check_state(session, op));
@@ -28,16 +28,14 @@ CK_RV km_verify_finish(struct km_session *session, struct km_operation *op,
         return km_local_verify(op, data, len, signature, signature_len);
 
     KM_REQUIRE(signature_len == km_local_block_len(op), CKR_SIGNATURE_LEN_RANGE);
-    return km_remote_use(session, op, data, len, false /* part */, signature, signature_len,
-                         &unused);
+    return km_bulk_sign_or_verify(session, op, data, len, signature, signature_len, &unused);
 }
 
 static CK_RV verify_once(struct km_session *session, struct km_operation *op, const CK_BYTE *data,
                          CK_ULONG len, const CK_BYTE *signature, CK_ULONG signature_len)
 {
     KM_TRY(km_operation_check_single_part(op));
-    KM_TRY(km_message_add(op, data, len));
-    return km_verify_finish(session, op, signature, signature_len);
+    return km_verify_finish(session, op, data, len, signature, signature_len);
 }
 
 /* Verification has no size query, so its last call always ends the operation. */
@@ -75,7 +73,7 @@ CK_RV C_VerifyUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pPart, CK_ULONG ulP
 CK_RV C_VerifyFinal(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pSignature, CK_ULONG ulSignatureLen)
 {
     VERIFICATION(session, op, hSession, false /* is_signature_first */);
-    return end_with(op, km_verify_finish(session, op, pSignature, ulSignatureLen));
+    return end_with(op, km_verify_finish(session, op, NULL, 0, pSignature, ulSignatureLen));
 }
 
 /* --- C_VerifySignature: the signature is supplied first --- */
@@ -113,7 +111,8 @@ CK_RV C_VerifySignatureUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pPart, CK_
 CK_RV C_VerifySignatureFinal(CK_SESSION_HANDLE hSession)
 {
     VERIFICATION(session, op, hSession, true /* is_signature_first */);
-    return end_with(op, km_verify_finish(session, op, op->signature.data, op->signature.len));
+    return end_with(op,
+                    km_verify_finish(session, op, NULL, 0, op->signature.data, op->signature.len));
 }
 
 /* --- verification with data recovery --- */

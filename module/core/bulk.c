@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Local encryption and decryption with session keys that are extractable and not sensitive. The
+ * Local ciphers and MACs with session keys that are extractable and not sensitive. The
  * application may read such a key anyway, so sending its data to a server would only cost time.
  *
  * A server decides, for each mechanism, whether the module gets a copy of the key, for which
@@ -12,7 +12,8 @@
  */
 #include "module/core/bulk.h"
 
-#include "common/crypto/symmetric.h"
+#include "common/crypto/mac.h"
+#include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 #include "module/core/check.h"
 #include "module/core/local.h"
@@ -22,7 +23,7 @@
 #include <string.h>
 #include <sys/param.h>
 
-#define KEY_MAX 64            /* bytes; AES-256 in XTS mode */
+#define KEY_MAX KM_GENERIC_SECRET_MAX
 #define REFUSAL_VALID_MS 1000 /* how long the module does not ask again after a refusal */
 #define WIPE_INTERVAL_MS 100  /* the least time between two searches for expired copies */
 
@@ -34,8 +35,10 @@
 
 /* The key for one computation, during which another thread may wipe the object's copy. */
 struct working_key {
+    size_t len; /* 0: a server must compute, and the other fields are not set */
+    const struct km_algorithms *algorithms;
+    EVP_CIPHER_CTX *schedule; /* taken from the decision; may be NULL */
     uint8_t data[KEY_MAX];
-    size_t len; /* 0: a server must compute */
 };
 
 /* When km_bulk_wipe_expired next has work (km_boot_ms). Written under the module lock. */
@@ -50,15 +53,10 @@ static void wipe_if_expired(struct km_object_entry *object, void *now_ms)
     if (!local->value.data)
         return;
 
-    if (local->expires_ms > *(int64_t *)now_ms) {
+    if (local->expires_ms > *(int64_t *)now_ms)
         next_wipe_ms = MIN(next_wipe_ms, local->expires_ms);
-        return;
-    }
-
-    /* The count of calls stays, so that a busy key is fetched again at once. */
-    km_secret_free(&local->value);
-    local->expires_ms = 0;
-    memset(local->decisions, 0, sizeof(local->decisions));
+    else
+        km_local_key_wipe(local);
 }
 
 /* The caller holds the module lock. */
@@ -98,12 +96,19 @@ void km_bulk_after_fork(void)
 
 /* --- getting the key --- */
 
-/* Only a shortcut: a server would refuse any other key. */
-static bool is_readable_session_key(const struct km_cached_object *cached)
+static bool is_secret_session_key(const struct km_cached_object *cached)
 {
-    return cached->class == CKO_SECRET_KEY && !cached->is_token && cached->object->sealed.len > 0 &&
-           !km_cached_bool(cached, CKA_SENSITIVE, true) &&
-           km_cached_bool(cached, CKA_EXTRACTABLE, false);
+    return cached->class == CKO_SECRET_KEY && !cached->is_token && cached->object->sealed.len > 0;
+}
+
+/* Only a shortcut: a server or take_copy would refuse any other key. */
+static bool is_readable(const struct km_cached_object *cached)
+{
+    const Kmw__Object *object = cached->object;
+
+    return !km_cached_bool(cached, CKA_SENSITIVE, true) &&
+           km_cached_bool(cached, CKA_EXTRACTABLE, false) &&
+           km_attr_ulong(object->attrs, object->n_attrs, CKA_VALUE_LEN, 0) <= KEY_MAX;
 }
 
 /* True if the key has not been changed or removed since the operation began, for example by a
@@ -133,18 +138,54 @@ static struct km_local_decision *decision_for(const struct km_operation *op)
     return first;
 }
 
+static bool is_encrypting(const struct km_operation *op)
+{
+    return km_operation_base_kind(op) == KM_OP_ENCRYPT;
+}
+
+static bool permits(const struct km_local_decision *decision, const struct km_operation *op)
+{
+    return decision->mechanism == op->mech->type &&
+           (decision->functions & km_operation_rows[km_operation_base_kind(op)].flag);
+}
+
 /* Leaves `ret` empty unless `decision` permits `op`. The caller holds the module lock. */
-static void read_copy(const struct km_operation *op, const struct km_local_decision *decision,
+static void read_copy(const struct km_operation *op, struct km_local_decision *decision,
                       struct working_key *ret)
 {
     const struct km_secret *value = &op->key->local.value;
-    bool is_encrypt = km_operation_base_kind(op) == KM_OP_ENCRYPT;
 
-    if (!(is_encrypt ? decision->may_encrypt : decision->may_decrypt))
+    ret->algorithms = permits(decision, op) ? km_local_algorithms() : NULL;
+    if (!ret->algorithms)
         return;
 
     memcpy(ret->data, value->data, value->len);
     ret->len = value->len;
+    ret->schedule = KM_TAKE(decision->schedules[is_encrypting(op)]);
+}
+
+/* Ends a computation. The key schedule is kept for the next one, unless the copy has been wiped
+ * meanwhile. Takes the module lock. */
+static void release_key(const struct km_operation *op, struct working_key *key)
+{
+    km_wipe(key->data, key->len);
+    if (!key->schedule)
+        return;
+
+    KM_MODULE_LOCK_GUARD();
+    struct km_local_decision *decision = decision_for(op);
+    EVP_CIPHER_CTX **kept = &decision->schedules[is_encrypting(op)];
+
+    if (permits(decision, op) && !*kept)
+        *kept = key->schedule;
+    else
+        EVP_CIPHER_CTX_free(key->schedule);
+}
+
+static CK_FLAGS functions_of(const Kmw__LocalUse *use)
+{
+    return (use->may_encrypt ? CKF_ENCRYPT : 0) | (use->may_decrypt ? CKF_DECRYPT : 0) |
+           (use->may_sign ? CKF_SIGN : 0) | (use->may_verify ? CKF_VERIFY : 0);
 }
 
 /* Stores the copy that `reply` grants, and returns that decision or else a refusal. `reply` may be
@@ -168,8 +209,7 @@ static struct km_local_decision take_copy(struct km_local_key *local, const Kmw_
 
     local->expires_ms = MAX(local->expires_ms, expires_ms);
     next_wipe_ms = MIN(next_wipe_ms, expires_ms);
-    return (struct km_local_decision){
-        .expires_ms = expires_ms, .may_encrypt = use->may_encrypt, .may_decrypt = use->may_decrypt};
+    return (struct km_local_decision){.expires_ms = expires_ms, .functions = functions_of(use)};
 }
 
 /* If a server refuses, the operation itself goes to a server, which then reports any error. */
@@ -190,6 +230,7 @@ static CK_RV fetch(struct km_session *session, const struct km_operation *op,
 
     struct km_local_decision *decision = decision_for(op);
 
+    km_local_decision_wipe(decision);
     *decision = take_copy(&op->key->local, reply, requested_ms);
     decision->mechanism = op->mech->type;
     read_copy(op, decision, ret);
@@ -201,7 +242,7 @@ static CK_RV fetch(struct km_session *session, const struct km_operation *op,
 static bool use_copy(const struct km_operation *op, size_t len, struct working_key *ret)
 {
     struct km_local_key *local = &op->key->local;
-    const struct km_local_decision *decision = decision_for(op);
+    struct km_local_decision *decision = decision_for(op);
     int64_t now_ms = km_boot_ms();
 
     if (now_ms - local->used_ms > PAUSE_MAX_MS)
@@ -211,20 +252,21 @@ static bool use_copy(const struct km_operation *op, size_t len, struct working_k
     if (now_ms >= decision->expires_ms)
         return len >= LONG_INPUT_MIN || local->n_calls >= SHORT_CALLS_MAX;
 
-    if (decision->mechanism == op->mech->type)
-        read_copy(op, decision, ret);
+    read_copy(op, decision, ret);
     return false;
 }
 
 static CK_RV get_key(struct km_session *session, const struct km_operation *op, size_t len,
                      struct working_key *ret)
 {
-    if (op->public_key || op->needs_pin || op->param->generate_iv ||
-        !is_readable_session_key(op->key))
+    ret->len = 0;
+    if (op->needs_pin || op->param->generate_iv || !is_secret_session_key(op->key))
         return CKR_OK;
 
+    /* A key that is changed or removed loses its decisions. */
     km_module_lock();
-    bool should_fetch = is_still_cached(session, op->key) && use_copy(op, len, ret);
+    bool should_fetch =
+        use_copy(op, len, ret) && is_readable(op->key) && is_still_cached(session, op->key);
     km_module_unlock();
 
     return should_fetch ? fetch(session, op, ret) : CKR_OK;
@@ -232,6 +274,9 @@ static CK_RV get_key(struct km_session *session, const struct km_operation *op, 
 
 void km_bulk_count_remote_call(const struct km_operation *op)
 {
+    if (!is_secret_session_key(op->key))
+        return;
+
     KM_MODULE_LOCK_GUARD();
     op->key->local.n_calls = MIN(op->key->local.n_calls + 1, SHORT_CALLS_MAX);
 }
@@ -241,26 +286,27 @@ void km_bulk_count_remote_call(const struct km_operation *op)
 CK_RV km_bulk_crypt(struct km_session *session, const struct km_operation *op, const uint8_t *in,
                     size_t len, bool is_part, uint8_t *out, size_t *ret_len, bool *ret_is_done)
 {
-    struct working_key key = {.len = 0};
+    struct working_key key;
 
     *ret_is_done = false;
     KM_TRY(get_key(session, op, len, &key));
     if (key.len == 0)
         return CKR_OK;
 
-    struct km_symmetric_job job = {.algorithms = km_local_symmetric(),
+    struct km_symmetric_job job = {.algorithms = &key.algorithms->symmetric,
                                    .mech = op->mech,
                                    .m = op->param,
                                    .key = key.data,
                                    .key_len = key.len,
                                    .in = in,
                                    .len = len,
-                                   .is_encrypt = km_operation_base_kind(op) == KM_OP_ENCRYPT,
+                                   .is_encrypt = is_encrypting(op),
                                    .is_part = is_part,
-                                   .out = out};
-    CK_RV rv = job.algorithms ? km_symmetric_run(&job) : CKR_HOST_MEMORY;
+                                   .out = out,
+                                   .schedule = &key.schedule};
+    CK_RV rv = km_symmetric_run(&job);
 
-    km_wipe(&key, sizeof(key));
+    release_key(op, &key);
     if (rv != CKR_OK) {
         km_wipe(out, job.out_len);
         return rv;
@@ -269,4 +315,43 @@ CK_RV km_bulk_crypt(struct km_session *session, const struct km_operation *op, c
     *ret_len = job.out_len;
     *ret_is_done = true;
     return CKR_OK;
+}
+
+static CK_RV append_mac(const struct km_mac_job *job, struct km_buffer *ret)
+{
+    uint8_t mac[KM_MAC_MAX];
+    size_t len = 0;
+    CK_RV rv = km_mac_sign(job, mac, &len);
+
+    if (rv == CKR_OK)
+        rv = km_buffer_add(ret, mac, len, SIZE_MAX);
+    km_wipe(mac, sizeof(mac));
+    return rv;
+}
+
+CK_RV km_bulk_sign_or_verify(struct km_session *session, struct km_operation *op,
+                             const uint8_t *data, size_t len, const uint8_t *signature,
+                             size_t signature_len, struct km_buffer *ret)
+{
+    struct working_key key;
+
+    KM_TRY(get_key(session, op, len, &key));
+    if (key.len == 0) {
+        km_bulk_count_remote_call(op);
+        return km_remote_use(session, op, data, len, false /* part */, signature, signature_len,
+                             ret);
+    }
+
+    const struct km_mac_job job = {.algorithms = key.algorithms,
+                                   .mech = op->mech,
+                                   .m = op->param,
+                                   .key = key.data,
+                                   .key_len = key.len,
+                                   .data = km_bytes(data, len)};
+    CK_RV rv = km_operation_base_kind(op) == KM_OP_VERIFY
+                   ? km_mac_verify(&job, signature, signature_len)
+                   : append_mac(&job, ret);
+
+    release_key(op, &key);
+    return rv;
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Encryption and decryption in the application's process, with session keys that the application
+ * Ciphers and MACs in the application's process, with session keys that the application
  * may read.
  */
 #pragma once
@@ -14,6 +14,12 @@
  * those of C_Encrypt and C_Decrypt. */
 CK_RV km_bulk_crypt(struct km_session *session, const struct km_operation *op, const uint8_t *in,
                     size_t len, bool is_part, uint8_t *out, size_t *ret_len, bool *ret_is_done);
+
+/* As km_remote_use for a signature or its verification, but computes a MAC here if the policy lets
+ * the module use the operation's key. `ret` must be empty. */
+CK_RV km_bulk_sign_or_verify(struct km_session *session, struct km_operation *op,
+                             const uint8_t *data, size_t len, const uint8_t *signature,
+                             size_t signature_len, struct km_buffer *ret);
 
 /* Records that a server processes what km_bulk_crypt has not. Takes the module lock. */
 void km_bulk_count_remote_call(const struct km_operation *op);

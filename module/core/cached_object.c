@@ -8,13 +8,23 @@
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 
+#include <openssl/evp.h>
 #include <stdlib.h>
 #include <string.h>
+
+void km_local_decision_wipe(struct km_local_decision *decision)
+{
+    EVP_CIPHER_CTX_free(decision->schedules[0]);
+    EVP_CIPHER_CTX_free(decision->schedules[1]);
+    *decision = (struct km_local_decision){0};
+}
 
 void km_local_key_wipe(struct km_local_key *local)
 {
     km_secret_free(&local->value);
-    *local = (struct km_local_key){0};
+    local->expires_ms = 0;
+    for (size_t i = 0; i < KM_LOCAL_DECISIONS; i++)
+        km_local_decision_wipe(&local->decisions[i]);
 }
 
 const ProtobufCBinaryData *km_attr_value_of(const Kmw__Object *object, CK_ATTRIBUTE_TYPE type)

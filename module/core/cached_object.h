@@ -15,8 +15,11 @@
 struct km_local_decision {
     CK_MECHANISM_TYPE mechanism;
     int64_t expires_ms; /* km_boot_ms */
-    bool may_encrypt;
-    bool may_decrypt;
+    CK_FLAGS
+        functions; /* those of CKF_ENCRYPT, CKF_DECRYPT, CKF_SIGN and CKF_VERIFY that it permits */
+
+    /* For decryption and encryption in parts; see struct km_symmetric_job. They hold the key. */
+    EVP_CIPHER_CTX *schedules[2];
 };
 
 /* The module's copy of such a key; see bulk.c. */
@@ -47,7 +50,11 @@ struct km_cached_object {
     struct km_local_key local; /* protected by the module lock */
 };
 
-/* Wipes the value and forgets the server's decisions. */
+/* Wipes the key schedules, and empties the decision. */
+void km_local_decision_wipe(struct km_local_decision *decision);
+
+/* Wipes the value and forgets the server's decisions. The count of calls stays, so that a busy
+ * key is fetched again at once. */
 void km_local_key_wipe(struct km_local_key *local);
 
 /* Returns a copy with one reference, or NULL if out of memory. Takes ownership of `object`, also on

@@ -45,20 +45,15 @@ OSSL_LIB_CTX *km_local_context(void)
     return libctx;
 }
 
-const struct km_symmetric *km_local_symmetric(void)
+const struct km_algorithms *km_local_algorithms(void)
 {
-    /* Few applications need the ciphers, so they are fetched on first use. */
-    static struct km_symmetric ciphers;
+    /* Few applications need them, so they are fetched on first use. */
+    static struct km_algorithms algorithms;
     static bool is_open;
 
-    KM_MODULE_LOCK_GUARD();
-    if (!is_open) {
-        is_open = km_symmetric_open(libctx, &ciphers);
-        if (!is_open)
-            km_symmetric_close(&ciphers);
-    }
-
-    return is_open ? &ciphers : NULL;
+    if (!is_open)
+        is_open = km_algorithms_open_in(libctx, &algorithms) == KM_OK;
+    return is_open ? &algorithms : NULL;
 }
 
 bool km_local_computes(const struct km_mech *mech, enum km_operation_kind kind)

@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include "common/crypto/symmetric.h"
+#include "common/crypto/algorithms.h"
 #include "module/core/operation.h"
 
 /* Creates the library context and fetches the digests. Must succeed before any other function
@@ -19,8 +19,9 @@ OSSL_LIB_CTX *km_local_context(void);
  * here. */
 bool km_local_computes(const struct km_mech *mech, enum km_operation_kind kind);
 
-/* Returns the symmetric ciphers for bulk.c, or NULL if out of memory. Takes the module lock. */
-const struct km_symmetric *km_local_symmetric(void);
+/* Returns the ciphers and MACs for bulk.c, or NULL if out of memory. The caller holds the module
+ * lock. */
+const struct km_algorithms *km_local_algorithms(void);
 
 /* Starts a digest. `md` is a name from the mechanism table. The caller frees `*ret` with
  * EVP_MD_CTX_free. Errors: CKR_HOST_MEMORY, CKR_FUNCTION_FAILED. */

@@ -119,11 +119,19 @@ CK_RV km_operation_end_messages(struct km_operation *op)
     return CKR_OK;
 }
 
-CK_RV km_message_finish(struct km_operation *op, uint8_t *hash, const uint8_t **ret,
-                        size_t *ret_len)
+CK_RV km_message_finish(struct km_operation *op, const uint8_t *last, size_t last_len,
+                        uint8_t *hash, const uint8_t **ret, size_t *ret_len)
 {
     unsigned len = 0;
 
+    /* A message of one part needs no copy. */
+    if (!op->digest && op->text.len == 0 && last && last_len <= KM_BUFFERED_MAX) {
+        *ret = last;
+        *ret_len = last_len;
+        return CKR_OK;
+    }
+
+    KM_TRY(km_message_add(op, last, last_len));
     if (!op->digest) {
         *ret = op->text.data;
         *ret_len = op->text.len;

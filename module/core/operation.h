@@ -106,8 +106,8 @@ CK_RV km_operation_end_messages(struct km_operation *op);
  * CKR_ARGUMENTS_BAD, CKR_DATA_LEN_RANGE, CKR_HOST_MEMORY, CKR_FUNCTION_FAILED. */
 CK_RV km_message_add(struct km_operation *op, const uint8_t *data, size_t len);
 
-/* Returns the bytes to which the key is applied: the final digest or the buffered text. `*ret`
- * points into `hash`, which has EVP_MAX_MD_SIZE bytes, or into the operation. Errors:
- * CKR_FUNCTION_FAILED. */
-CK_RV km_message_finish(struct km_operation *op, uint8_t *hash, const uint8_t **ret,
-                        size_t *ret_len);
+/* Adds the `last` part, which may be empty, and returns the bytes to which the key is applied: the
+ * final digest or the whole text. `*ret` points into `hash`, which has EVP_MAX_MD_SIZE bytes, into
+ * the operation or to `last`. Errors: as km_message_add. */
+CK_RV km_message_finish(struct km_operation *op, const uint8_t *last, size_t last_len,
+                        uint8_t *hash, const uint8_t **ret, size_t *ret_len);

@@ -3,7 +3,7 @@
 
 import json
 
-from fixture import ClusterTest, attribute, ck, made, mechanism, wait_until
+from fixture import READABLE, ClusterTest, attribute, ck, made, mechanism, reference, wait_until
 from fixture.backup import restore, take_backup
 from fixture.production_case import SAMPLE, ProductionCase
 from fixture.remedy import advised
@@ -114,6 +114,16 @@ class Draft(Commands, ClusterTest):
         self.assertTrue(reader.find(CLASS=ck.CKO_PUBLIC_KEY).objects.objects)
         self.assertEqual([each.id for each in star.list_tokens().tokens], [injected.token.id])
         self.assert_refused(injected.encrypt(keys[1]), DENIED)
+
+    def test_macs_in_the_module_count_as_uses(self):
+        self.cluster = self.start_cluster(policy=EVERYTHING, audit="each")
+        user = self.cluster.new_token()
+        source = user.import_secret(bytes(32), KEY_TYPE=ck.CKK_GENERIC_SECRET, **READABLE)
+        key = made(user.copy(source, TOKEN=False))
+
+        request = {"key": reference(key), "local_use_mechanism": ck.CKM_SHA256_HMAC}
+        self.assert_ok(user.call(object_get=request))
+        self.assertIn("allow: [sign, verify, ", self.draft().stdout)
 
     def test_a_derivation_gets_export_only_if_it_needs_it(self):
         self.cluster = self.start_cluster(policy=EVERYTHING, audit="each")

@@ -45,14 +45,16 @@ class LocalUse(ClusterTest):
         return made(self.user.unwrap(self.wrapping_key, self.wrapped, **attributes))
 
     def ask(self, key, mechanism=ck.CKM_AES_GCM):
-        """Returns the lifetime and whether the module may encrypt and decrypt, or None."""
+        """Returns the lifetime and whether the module may use each direction, or None."""
         body = {"key": reference(key), "local_use_mechanism": mechanism}
         objects = self.assert_ok(self.user.call(object_get=body)).objects
         has_value = any(attr.type == ck.CKA_VALUE for attr in objects.objects[0].attrs)
 
         self.assertEqual(has_value, objects.HasField("local_use"))
         use = objects.local_use
-        return (use.lifetime_ms, use.may_encrypt, use.may_decrypt) if has_value else None
+        functions = [(use.may_encrypt, use.may_decrypt), (use.may_sign, use.may_verify)]
+        self.assertEqual(functions.pop(mechanism != ck.CKM_SHA256_HMAC), (False, False))
+        return (use.lifetime_ms, *functions[0]) if has_value else None
 
     def encrypting_application(self, part="encrypt-part"):
         """Returns an application that is in the middle of a multi-part encryption."""
@@ -113,6 +115,39 @@ class LocalUse(ClusterTest):
 
         n_granted = sum(expected is not None for expected in cases.values())
         self.assertEqual(len(self.audited("object.export")), n_granted)
+
+    def test_the_policy_decides_on_macs(self):
+        self.start()
+        key = self.data_key(KEY_TYPE=ck.CKK_GENERIC_SECRET)
+        cases = {
+            "": (1000, True, True),
+            lifetime("off"): None,
+            forbid("export"): None,
+            forbid("sign"): (1000, False, True),
+            forbid("verify"): (1000, True, False),
+            "rate_limits: [{id: r, action: sign, rate: 9/m}]": (1000, False, True),
+        }
+
+        for policy, expected in cases.items():
+            self.apply(policy)
+            self.assertEqual(self.ask(key, ck.CKM_SHA256_HMAC), expected, policy)
+
+        granted = [record["args"]["local_mac"] for record in self.audited("object.export")]
+        self.assertEqual(granted, ["sign verify", "verify", "sign", "verify"])
+
+    def test_local_macs_end_with_the_permission(self):
+        self.start(lifetime("300ms"))
+        application = Application(self.cluster)
+        self.addCleanup(application.close)
+        application.run("login", f"unwrap-data-key {self.wrapped.hex()} GENERIC_SECRET")
+        application.run("sign-mac", "verify-mac")
+
+        # The copy that serves the verification must not sign.
+        self.apply(forbid("sign") + lifetime("1h"))
+        time.sleep(0.3)
+        application.run("verify-mac")
+        self.assertFalse(application.succeeds("sign-mac"))
+        self.assertEqual(self.audited("use.verify"), [])
 
     def test_an_invalid_lifetime_is_refused(self):
         cluster = self.start_cluster()

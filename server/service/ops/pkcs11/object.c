@@ -430,16 +430,22 @@ static Kmw__LocalUse local_use_of(const struct km_call *call)
     const struct km_mech *mech = km_mech(call->in->object_get->local_use_mechanism);
     Kmw__LocalUse use = KMW__LOCAL_USE__INIT;
 
-    if (!mech || !(mech->flags & CKF_ENCRYPT))
+    if (!mech || !(mech->flags & (CKF_ENCRYPT | CKF_SIGN)))
         return use;
     if (!key->metadata->is_session || key->metadata->class_ != CKO_SECRET_KEY || token->is_strict)
         return use;
     if (!km_call_may_freely(call, KM_OPERATION_OBJECT_EXPORT, key, NULL /* mech */))
         return use;
 
-    use.may_encrypt = km_call_may_freely(call, KM_OPERATION_ENCRYPT, key, mech);
-    use.may_decrypt = km_call_may_freely(call, KM_OPERATION_DECRYPT, key, mech);
-    if (use.may_encrypt || use.may_decrypt)
+    if (mech->flags & CKF_ENCRYPT) {
+        use.may_encrypt = km_call_may_freely(call, KM_OPERATION_ENCRYPT, key, mech);
+        use.may_decrypt = km_call_may_freely(call, KM_OPERATION_DECRYPT, key, mech);
+    } else {
+        use.may_sign = km_call_may_freely(call, KM_OPERATION_SIGN, key, mech);
+        use.may_verify = km_call_may_freely(call, KM_OPERATION_VERIFY, key, mech);
+    }
+
+    if (use.may_encrypt || use.may_decrypt || use.may_sign || use.may_verify)
         use.lifetime_ms =
             (uint32_t)km_policy_token_settings(call->policy, token->label).local_use_ms;
 
@@ -449,14 +455,18 @@ static Kmw__LocalUse local_use_of(const struct km_call *call)
 /* The request is an export if the policy permits local use, and otherwise reads no secret. */
 static enum km_flow prepare_local_use(struct km_call *call)
 {
-    uint32_t lifetime_ms = local_use_of(call).lifetime_ms;
+    const Kmw__LocalUse use = local_use_of(call);
 
-    call->parsed.is_audited = lifetime_ms > 0;
-    if (lifetime_ms > 0) {
-        KM_STEP(make_export(call));
-        km_call_audit_number(call, "local_use_ms", lifetime_ms);
-    }
+    call->parsed.is_audited = use.lifetime_ms > 0;
+    if (use.lifetime_ms == 0)
+        return KM_FLOW_CONTINUE;
 
+    KM_STEP(make_export(call));
+    km_call_audit_number(call, "local_use_ms", use.lifetime_ms);
+    if (use.may_sign && use.may_verify)
+        km_call_audit_text(call, "local_mac", "sign verify");
+    else if (use.may_sign || use.may_verify)
+        km_call_audit_text(call, "local_mac", use.may_sign ? "sign" : "verify");
     return KM_FLOW_CONTINUE;
 }
 
