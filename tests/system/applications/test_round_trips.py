@@ -1,24 +1,58 @@
 # SPDX-License-Identifier: Apache-2.0
 """The module's round trips do not grow with an application's work."""
 
+import datetime
+import os
 import re
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 
-from fixture import ClusterTest, ck, made, wait_until
-from fixture.application import Application
+from fixture import READABLE, ClusterTest, ck, made, wait_until
+from fixture.application import Application, run_pkcs11_tool
+from fixture.child import MODULE
+from fixture.client import USER_PIN
+from fixture.environment import TIMEOUT_S
 from fixture.forwarder import Forwarder
 
-from .repeated_calls import RepeatedCalls
+from .programs import JAVA
+from .repeated_calls import CHAINED, MACS, RepeatedCalls
 
 # The module renews what it reuses every second, so a slow machine needs more round trips.
 RENEWALS_PER_S = 3
 
 # A slow machine must not cause a second attempt.
 PATIENT = "timeout_ms = 120000\nattempt_timeout_ms = 60000\n"
+
+LOAD_KEY_STORE = """
+import java.security.*;
+
+public class Load {
+    public static void main(String[] arguments) throws Exception {
+        Provider provider = Security.getProvider("SunPKCS11").configure(arguments[0]);
+        KeyStore store = KeyStore.getInstance("PKCS11", provider);
+        store.load(null, arguments[1].toCharArray());
+        System.out.print(store.size());
+    }
+}
+"""
+
+
+def certificate_template():
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "listed")])
+    period = datetime.datetime(2020, 1, 1), datetime.datetime(2099, 1, 1)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, *period)
+    value = builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.DER)
+
+    template = {"CLASS": ck.CKO_CERTIFICATE, "CERTIFICATE_TYPE": ck.CKC_X_509}
+    return template | {"SUBJECT": name.public_bytes(), "VALUE": value}
 
 
 class RepeatingApplication(Application):
@@ -58,12 +92,21 @@ class ShortCalls(RoundTripTest):
             self.application.run("import-key readable")
             self.assert_at_most(4, f"{command} 200")
 
+        for name, (key_type, *_) in MACS.items():
+            self.application.run(f"import-key readable {key_type}")
+            self.assert_at_most(3, f"compute-macs {name} 70")
+
+        # Two imports, the result to compare with, two parts and the export.
+        for name in CHAINED:
+            self.assert_at_most(6, f"compare-parts {name}")
+
     def test_a_key_that_is_used_twice_or_is_sensitive_is_not_exported(self):
         self.start()
 
         self.application.run("import-key readable", "encrypt-in-parts 2")
         self.application.run("import-key sensitive")
         self.assertEqual(self.count("encrypt-in-parts 10"), 10)
+        self.assertEqual(self.count("compute-macs AES_CMAC 10"), 30)
         self.assertEqual(self.cluster.final_audit_records("object.export"), [])
 
     def test_a_derived_secret_is_exported_once(self):
@@ -79,6 +122,68 @@ class ShortCalls(RoundTripTest):
         self.assertGreater(self.cluster.count_requests()["random"], 0)
         self.assert_at_most(1, "generate-random 1 1000000")
         self.application.run("compare-random-with-child")
+
+
+class Programs(RoundTripTest):
+    def fill(self, n_keys):
+        """Creates three objects for each key: its two halves and a certificate."""
+        certificate = certificate_template()
+
+        def create(numbers):
+            user = self.user.clone()
+            for i in numbers:
+                names = {"TOKEN": True, "LABEL": b"%d" % i, "ID": b"%d" % i}
+                user.generate_ec(public=names, **names)
+                made(user.create(**certificate, **names))
+
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(create, (range(i, n_keys, 8) for i in range(8))))
+
+    def output_of(self, *command):
+        environment = os.environ | {"KEYMOOT_CONF": str(self.application.config)}
+        done = subprocess.run(command, env=environment, capture_output=True, timeout=TIMEOUT_S)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        return done.stdout
+
+    @pytest.mark.no_sanitizer
+    @pytest.mark.program("java", "javac")
+    def test_java_loads_a_thousand_objects_in_a_few_round_trips(self):
+        def load():
+            command = *JAVA, source, f"--name = keymoot\\nlibrary = {MODULE}", USER_PIN
+            self.assertEqual(self.output_of(*command), b"334")
+
+        self.start()
+        self.fill(334)
+        source = self.cluster.directory / "Load.java"
+        source.write_text(LOAD_KEY_STORE)
+        self.assert_at_most(20, load)
+
+    @pytest.mark.no_sanitizer
+    @pytest.mark.program("p11tool")
+    def test_p11tool_needs_round_trips_only_for_its_searches(self):
+        def list_token():
+            command = "p11tool", "--provider", MODULE, "--list-all", "pkcs11:token=shared"
+            self.assertEqual(self.output_of(*command).count(b"(EC/ECDSA-SECP256R1"), 80)
+
+        self.start()
+        self.fill(40)
+        self.assert_at_most(80 + 10, list_token)
+
+    @pytest.mark.program("pkcs11-tool")
+    def test_pkcs11_tool_signs_with_one_search_and_reads_no_object_again(self):
+        self.start()
+        self.fill(1)
+        options = "--token-label", "shared", "--label", "0", "-m", "ECDSA-SHA256", "-i", __file__
+        before = self.cluster.count_requests()
+
+        done = run_pkcs11_tool(self.application.config, "--sign", *options)
+        self.assertEqual(done.returncode, 0, done.stderr)
+
+        # The client library adds its checks of the servers. A slow machine lists the tokens again.
+        requests = self.cluster.count_requests() - before
+        self.assertGreater(requests.pop("token.list"), 0)
+        requests.pop("server.list", 0)
+        self.assertEqual(requests, {"login": 1, "object.find": 1, "use": 1})
 
 
 class Listing(RoundTripTest):
@@ -106,6 +211,15 @@ class Listing(RoundTripTest):
         self.application.run("find-all")
         self.assert_ok(self.user.destroy(objects[1]))
         self.application.run("find-label 1 0")
+
+    def test_a_restriction_of_a_listed_object_is_seen_at_once(self):
+        self.start()
+        keys = [self.user.generate_aes(TOKEN=True, **READABLE) for _ in range(10)]
+
+        for name, value, count in ("ENCRYPT", False, 9), ("SENSITIVE", True, 1):
+            self.application.run("find-all")
+            self.assert_ok(self.user.set(keys[0], **{name: value}))
+            self.application.run(f"count-flags {name} {count}")
 
     def test_a_process_sees_its_own_changes_at_once(self):
         self.start()
@@ -147,10 +261,12 @@ class LongMessages(RoundTripTest):
         self.start(size=3, round_trip_ms=30, settings=PATIENT)
         self.application.run("import-key sensitive")
 
-        for name, mib in ("AES_GCM", 16), ("AES_CBC", 16), ("AES_GCM", 64):
+        # The last is the longest request of the module.
+        for name, mib, aad_mib in ("AES_GCM", 16, 0), ("AES_CBC", 16, 0), ("AES_GCM", 64, 1):
             before = sum(link.n_bytes for link in self.links)
-            self.assertLessEqual(self.count(f"encrypt-long {name} {mib}"), 10, name)
-            self.assertEqual((sum(link.n_bytes for link in self.links) - before) >> 20, 2 * mib)
+            self.assertLessEqual(self.count(f"encrypt-long {name} {mib} {aad_mib}"), 10, name)
+            n_bytes = sum(link.n_bytes for link in self.links) - before
+            self.assertEqual(n_bytes >> 20, 2 * mib + aad_mib)
 
     @pytest.mark.no_sanitizer
     def test_a_server_returns_the_memory_of_long_messages(self):
