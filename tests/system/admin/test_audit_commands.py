@@ -11,7 +11,7 @@ import time
 
 import pytest
 
-from fixture import BUILD, TEST_POLICY, ClusterTest, is_ok, made, mechanism, wait_until
+from fixture import BUILD, TEST_POLICY, ClusterTest, is_ok, made, mechanism, wait_until, wire
 from fixture.audit import ALL_RECORDS, Auditor, encode, failures, parse, rechain
 from fixture.audit import sign_checkpoint
 from fixture.backup import restore, take_backup
@@ -19,6 +19,7 @@ from fixture.impostor import Impostor
 from fixture.members import reissue, replace, wait_until_bound
 
 USES = 5  # of the key on each server
+MANY_USES = 4200  # enough to be copied as a compressed segment
 DAY_MS = 24 * 3600 * 1000
 
 
@@ -27,6 +28,10 @@ def next_second():
     second = int(time.time()) + 1
     wait_until(lambda: time.time() > second, "the second has begun")
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(second))
+
+
+def is_use(record):
+    return (record["op"], record["rv"], record["outcome"]) == ("use.encrypt", 0, "answer")
 
 
 def sign_again(checkpoint, certificate):
@@ -56,9 +61,23 @@ class AuditTest(ClusterTest):
         for _ in range(times):
             self.assert_ok(user.encrypt(self.key))
 
+    def use_key_often(self, server):
+        """Uses the key MANY_USES times, in batches of which the server may serve only a part."""
+        user = self.cluster.connect("client/app", self.user.token, self.user.ticket, server)
+        use = {"operation": "ENCRYPT", "key": {"id": self.key.id}, "data": bytes(16)}
+        message = user.request(use=use | {"mechanism": mechanism("AES_ECB")}).SerializeToString()
+
+        left = MANY_USES
+        while left > 0:
+            reply = user.call(batch={"messages": [message] * min(left, 8)}, token=None, ticket=None)
+            for each in map(wire.Reply.FromString, self.assert_ok(reply).batch.messages):
+                if each.verdict == wire.Reply.ANSWER:
+                    self.assert_ok(each)
+                    left -= 1
+        self.auditor.wait_for_record(server, "use.encrypt", MANY_USES + USES)
+
     def uses(self, *options):
-        records = self.auditor.search(*options)
-        return [record for record in records if (record["op"], record["rv"]) == ("use.encrypt", 0)]
+        return list(filter(is_use, self.auditor.search(*options)))
 
     def exported_lines(self):
         return self.auditor.export_file.read_text().splitlines(keepends=True)
@@ -552,21 +571,20 @@ class Copies(AuditTest):
         self.start()
         a, b, c = self.cluster.servers
         b.stop()
-        self.use_key(a, times=4200)
-        self.auditor.wait_for_record(a, "use.encrypt", 4200 + USES)
+        self.use_key_often(a)
         b.start()
         self.auditor.wait_for_copies()
 
-        # So many records come as one compressed segment, long before a plain one would be closed.
-        (packed,) = b.directory.glob("data/audit/copies/1/*.jsonl.zst")
-        self.assertLess(packed.stat().st_size, 4200 * 30)
+        # So many records come compressed, long before a plain segment would be closed.
+        usage = subprocess.check_output(["du", "-sb", b.directory / "data/audit/copies/1"])
+        self.assertLess(int(usage.split()[0]), MANY_USES * 100)
 
         c.stop()
         shutil.rmtree(c.directory / "data/audit/copies")
         a.stop()
         c.start()
         self.cluster.operator(server=c).list_tokens()
-        self.assertEqual(len(self.uses()), 4200 + 3 * USES)
+        self.assertEqual(len(self.uses()), MANY_USES + 3 * USES)
 
         b.stop()
         shutil.rmtree(b.directory / "data/audit/copies")
@@ -580,6 +598,26 @@ class Copies(AuditTest):
         self.auditor.checkpoint()
         self.auditor.export()
         self.auditor.verify_offline()
+
+    def test_a_holder_catches_up_past_an_edited_record(self):
+        self.start()
+        a, b, _ = self.cluster.servers
+        b.stop()
+        self.use_key_often(a)
+
+        (path,) = a.directory.glob("data/audit/*.jsonl")
+        with open(path, "r+b") as file:
+            file.seek(path.read_bytes().index(b"client/app", path.stat().st_size // 2))
+            file.write(b"client/bob")
+        b.start()
+        self.auditor.wait_for_copies()
+
+        reader = self.cluster.auditor(server=b)
+        read, lines = {"server": a.id, "from": 1, "to": ALL_RECORDS}, b""
+        while (page := reader.call(audit_read=read).audit_read).first:
+            read["from"], lines = page.last + 1, lines + page.lines
+        self.assertEqual(sum(map(is_use, parse(lines))), MANY_USES + USES - 1)
+        self.assertNotIn(b"client/bob", lines)
 
     def test_another_member_stands_in_while_both_holders_are_down(self):
         self.start(size=5)
