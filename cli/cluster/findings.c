@@ -119,7 +119,7 @@ static void derive_findings(struct source *source)
     if (status->hsm)
         km_health_check_hsm(&derived, name, status->hsm->state, status->hsm->reason);
     if (status->audit)
-        km_health_check_disk(&derived, name, status->audit->free_bytes);
+        km_health_check_disk(&derived, name, status->audit->free_bytes, 0 /* size_bytes */);
     for (size_t i = 0; status->audit && i < MIN(status->audit->n_warnings, KM_FINDINGS_MAX); i++)
         km_health_report(&derived, KM_HEALTH_AUDIT, "server %s: %s", name,
                          status->audit->warnings[i]);

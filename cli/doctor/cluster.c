@@ -10,7 +10,6 @@
 
 #include "cli/setup/setup.h"
 #include "common/pkcs11/cryptoki.h"
-#include "common/util/clock.h"
 #include "common/util/quote.h"
 #include "common/wire/hsm_count.h"
 
@@ -19,8 +18,6 @@
 #include <string.h>
 #include <sys/param.h>
 #include <unistd.h>
-
-#define CLOCK_WARNING_MS 5000
 
 /* The part of its time that a thread has for handshakes while the server also accepts connections
  * and serves requests (docs/reference/sizing.md). */
@@ -156,16 +153,6 @@ void doctor_check_warnings(struct doctor *doctor)
     if (!doctor_require_status(doctor, "other identities, erasures and the policy"))
         return;
 
-    DOCTOR_EACH_PROBE (probe, &doctor->views[DOCTOR_ADMIN]) {
-        if (!probe->has_starter_policy)
-            continue;
-
-        doctor_add(doctor, DOCTOR_WARNING,
-                   "the starter policy is in force, so no change needs approval");
-        doctor_remedy(doctor, "an officer writes one with `keymoot policy draft`, tries it in "
-                              "report-only mode, and runs `keymoot policy apply`");
-    }
-
     if (!doctor->report.status->lease_valid)
         doctor_add(doctor, DOCTOR_SKIPPED,
                    "warnings may be missing or out of date: no server that answers has a lease");
@@ -245,33 +232,29 @@ static int64_t cluster_ahead_ms(const struct doctor_view *view)
     return best_ms;
 }
 
-static void check_clock(struct doctor *doctor, const char *kind, const char *name, int64_t ahead_ms)
-{
-    long long distance_ms = llabs(ahead_ms);
-
-    if (distance_ms < CLOCK_WARNING_MS)
-        return;
-
-    doctor_add(doctor, distance_ms > KM_CLOCK_TOLERANCE_MS ? DOCTOR_ERROR : DOCTOR_WARNING,
-               "the clock of %s %s is %lld s %s the cluster's", kind, name,
-               (distance_ms + 500) / 1000, ahead_ms > 0 ? "ahead of" : "behind");
-    doctor_remedy(doctor, "on %s %s: timedatectl set-ntp true", kind, name);
-}
-
 void doctor_check_clocks(struct doctor *doctor)
 {
+    /* A server tells only an administrator about its clock, and an earlier release tells nobody. */
+    const bool have_servers_reported = doctor->worst != DOCTOR_OK;
+
     if (!doctor_require_answer(doctor, "the comparison of clocks"))
         return;
 
     int64_t cluster_ms = cluster_ahead_ms(doctor->best);
-    check_clock(doctor, "this", "machine", -cluster_ms);
+    json_auto_t *findings = json_array();
+    const struct km_findings list = cluster_findings_in(findings);
+
+    km_health_check_clock(&list, "this", "machine", -cluster_ms);
     DOCTOR_EACH_PROBE (probe, doctor->best)
-        if (probe->list)
-            check_clock(doctor, "server", probe->server.name, probe->clock_ahead_ms - cluster_ms);
+        if (probe->list && !have_servers_reported)
+            km_health_check_clock(&list, "server", probe->server.name,
+                                  probe->clock_ahead_ms - cluster_ms);
+    doctor_add_findings(doctor, findings);
 
     if (doctor->worst == DOCTOR_OK)
-        doctor_add(doctor, DOCTOR_OK, "no clock that was compared is %d s from the cluster's",
-                   CLOCK_WARNING_MS / 1000);
+        doctor_add(doctor, DOCTOR_OK,
+                   "no clock that was compared is %" PRIu64 " s from the cluster's",
+                   km_health_rules[KM_HEALTH_CLOCK_SKEW].limit / 1000);
 }
 
 /* --- round trips --- */

@@ -29,7 +29,7 @@ static uint64_t check_own_disk(struct doctor *doctor)
     json_auto_t *findings = json_array();
     const struct km_findings list = cluster_findings_in(findings);
 
-    km_health_check_disk(&list, own->name, free_bytes);
+    km_health_check_disk(&list, own->name, free_bytes, (uint64_t)disk.f_blocks * disk.f_frsize);
     doctor_add_findings(doctor, findings);
     return free_bytes;
 }

@@ -41,7 +41,6 @@ struct doctor_probe {
     Kmw__Reply *status_reply; /* only for an administrator */
     struct km_error status_error;
     Kmw__Reply *metrics_reply; /* likewise */
-    bool has_starter_policy;   /* false if that is unknown */
     uint64_t n_hsm_keys;       /* of the cluster; asked only of a server in master-key mode */
 };
 

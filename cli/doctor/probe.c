@@ -10,7 +10,6 @@
 #include "cli/client/key.h"
 #include "cli/core/daemon.h"
 #include "common/pkcs11/attr.h"
-#include "common/policy/policy.h"
 #include "common/util/clock.h"
 #include "common/util/conf.h"
 #include "common/util/sanitize.h"
@@ -246,20 +245,11 @@ static void fetch_as_administrator(struct km_client *client, struct doctor_probe
 {
     Kmw__ClusterStatus status = KMW__CLUSTER_STATUS__INIT;
     Kmw__Metrics metrics = KMW__METRICS__INIT;
-    Kmw__PolicyGet get = KMW__POLICY_GET__INIT;
     KM_CLEANUP(cluster_free_reply)
     Kmw__Reply *reply = fetch(client, &status.base, &probe->status_error);
 
     if (!reply || reply->cluster_status->n_servers > KM_SERVERS_MAX)
         return;
-
-    /* Ask only the leader for the policy, because any other server might wait for one. */
-    if (reply->cluster_status->leader == reply->cluster_status->answered_by) {
-        KM_CLEANUP(cluster_free_reply) Kmw__Reply *policy = fetch(client, &get.base, NULL);
-
-        probe->has_starter_policy =
-            policy && km_bytes_equal(policy->policy->text, km_text_bytes(km_starter_policy));
-    }
 
     if (reply->cluster_status->is_hsm_for_master_key && cluster_has_role(client, KM_ROLE_OPERATOR))
         probe->n_hsm_keys = count_hsm_keys(client);

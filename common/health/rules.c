@@ -4,12 +4,14 @@
  */
 #include "common/health/rules.h"
 
+#include "common/util/clock.h"
 #include "common/util/error.h"
 
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define CAUSE_MAX (2 * KM_ERROR_CAUSE_MAX) /* a cause may quote an error */
 #define HOUR_MS (3600 * UINT64_C(1000))
@@ -107,15 +109,30 @@ void km_health_check_hsm(const struct km_findings *findings, const char *server,
                          reason);
 }
 
+void km_health_check_clock(const struct km_findings *findings, const char *kind, const char *name,
+                           int64_t ahead_ms)
+{
+    uint64_t distance_ms = (uint64_t)imaxabs(ahead_ms);
+    enum km_health_id id = distance_ms > km_health_rules[KM_HEALTH_CLOCK_WRONG].limit
+                               ? KM_HEALTH_CLOCK_WRONG
+                               : KM_HEALTH_CLOCK_SKEW;
+
+    if (distance_ms > km_health_rules[id].limit)
+        km_health_report(findings, id, "the clock of %s %s is %" PRIu64 " s %s the cluster's", kind,
+                         name, (distance_ms + 500) / 1000, ahead_ms > 0 ? "ahead of" : "behind");
+}
+
 void km_health_check_disk(const struct km_findings *findings, const char *server,
-                          uint64_t free_bytes)
+                          uint64_t free_bytes, uint64_t size_bytes)
 {
     uint64_t free_mib = free_bytes / MIB;
     enum km_health_id id = free_mib < km_health_rules[KM_HEALTH_DISK_FULL].limit
                                ? KM_HEALTH_DISK_FULL
                                : KM_HEALTH_DISK_LOW;
+    const struct km_health_rule *rule = &km_health_rules[id];
+    uint64_t share_mib = MIN(size_bytes / MIB * rule->percent / 100, rule->percent_max);
 
-    if (free_mib < km_health_rules[id].limit)
+    if (free_mib < MAX(rule->limit, share_mib))
         km_health_report(findings, id, "server %s has %" PRIu64 " MiB free", server, free_mib);
 }
 

@@ -32,6 +32,8 @@ struct km_health_rule {
     const char *topic;
     enum km_severity severity;
     uint64_t limit;       /* the threshold, if it has one; its row gives the unit */
+    unsigned percent;     /* of a capacity; that share is the threshold if it exceeds `limit` */
+    uint64_t percent_max; /* the most that the share may be */
     const char *remedy;   /* NULL if each finding has its own */
     const char *check;    /* of `keymoot doctor`, that shows it; NULL: "warnings" */
     bool is_observed;     /* only a command that asks all servers finds it, so it has no metric */
@@ -86,9 +88,14 @@ void km_health_report_not_serving(const struct km_findings *findings, const char
 void km_health_check_hsm(const struct km_findings *findings, const char *server, const char *state,
                          const char *reason);
 
-/* Judges the free space of a server's disk. */
+/* Judges a clock that is `ahead_ms` ahead of the cluster's, or behind it if that is negative.
+ * `kind` and `name` are its owner, such as "server" and "a". */
+void km_health_check_clock(const struct km_findings *findings, const char *kind, const char *name,
+                           int64_t ahead_ms);
+
+/* Judges the free space of a server's disk. `size_bytes` is 0 if the size is unknown. */
 void km_health_check_disk(const struct km_findings *findings, const char *server,
-                          uint64_t free_bytes);
+                          uint64_t free_bytes, uint64_t size_bytes);
 
 /* Judges a member that is up and keeps a copy of the log. */
 void km_health_check_lag(const struct km_findings *findings, const char *member, uint64_t applied,

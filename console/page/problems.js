@@ -21,6 +21,8 @@ const TOPIC_VIEWS = new Map([
   ["key-certificates", "certificates?sort=expires"],
   ["pins", "keys"],
   ["policy", "policy"],
+  ["retirement", "policy"],
+  ["starter-policy", "policy"],
   ...[
     "backup", "backup-missed", "backup-old", "hsm", "hsm-count", "hsm-key-sets", "lag", "leader",
     "link", "master-key", "not-serving", "quorum", "server-down", "spare-hsm", "timers",
@@ -62,11 +64,11 @@ function* showFindings(status) {
   }
 }
 
-// The number of keys whose only violation is that their algorithm retires in more than a year.
-function countDistantRetirements({ counts }) {
-  const limit = Date.now() + 365 * 24 * 3600 * 1000;
+// The number of keys whose only violation is that their algorithm will retire. A finding says when
+// that is near.
+function countRetiring({ counts }) {
   return Object.entries(counts.retires)
-    .filter(([time]) => Date.parse(time) > limit)
+    .filter(([time]) => time !== "")
     .reduce((sum, [, n]) => sum + n, 0);
 }
 
@@ -77,10 +79,10 @@ function* checkGovernance({ violations, verification }) {
       "Treat this as a security incident. `keymoot audit verify` names the records.");
   }
 
-  const due = violations.data && violations.data.total - countDistantRetirements(violations.data);
+  const due = violations.data && violations.data.total - countRetiring(violations.data);
   if (due > 0) {
     yield problem("warning", "policy", `${count(due, "key violates", "keys violate")} the policy`,
-      "A rotation is overdue, or an algorithm retires within a year or is no longer allowed.",
+      "A rotation is overdue, or an algorithm is no longer allowed.",
       "The Policy page gives each reason. Rotation keeps a key's algorithm, so replace a key of " +
       "such an algorithm with `keymoot key create`.");
   }

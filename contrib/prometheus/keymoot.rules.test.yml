@@ -170,6 +170,19 @@ tests:
           - {labels: '{alertname="KeymootClockSkew"}', value: 1}
       - {expr: *firing, eval_time: 12m, exp_samples: []}
 
+  - name: a server finds its clock 10 seconds from the cluster's
+    interval: 1m
+    input_series:
+      - series: keymoot_finding{job="keymoot", instance="a", topic="clock", severity="warning"}
+        values: 1x10 0x9
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="KeymootClockSkew"}', value: 1}
+      - {expr: *firing, eval_time: 12m, exp_samples: []}
+
   - name: a server turns away a tenth of requests
     interval: 1m
     input_series:
@@ -218,21 +231,6 @@ tests:
           - {labels: '{alertname="KeymootHsmRestarting"}', value: 1}
       - {expr: *firing, eval_time: 50m, exp_samples: []}
 
-  - name: the data disk fills
-    interval: 1m
-    input_series:
-      - series: keymoot_data_disk_free_bytes{job="keymoot", instance="a"}
-        values: 20x6 5x9 50x9
-      - series: keymoot_data_disk_size_bytes{job="keymoot", instance="a"}
-        values: 100x30
-    promql_expr_test:
-      - {expr: *firing, eval_time: 6m, exp_samples: []}
-      - expr: *firing
-        eval_time: 15m
-        exp_samples:
-          - {labels: '{alertname="KeymootDataDiskLow"}', value: 1}
-      - {expr: *firing, eval_time: 18m, exp_samples: []}
-
   - name: the audit log runs out of space
     interval: 1m
     input_series:
@@ -253,7 +251,7 @@ tests:
           - {labels: '{alertname="KeymootAuditWarning"}', value: 1}
       - {expr: *firing, eval_time: 80m, exp_samples: []}
 
-  - name: a small data disk fills, and its finding becomes an error
+  - name: the data disk fills, and its finding becomes an error
     interval: 1m
     input_series:
       - series: keymoot_finding{job="keymoot", instance="a", topic="disk", severity="warning"}

@@ -85,11 +85,14 @@ groups:
           runbook_url: docs/reference/runbooks.md#keymootfrequentelections
 
       - alert: KeymootClockSkew
-        expr: abs(keymoot_time_seconds - timestamp(keymoot_time_seconds)) > 15
+        # Only Prometheus's clock shows that all servers are wrong alike, or that the only one is.
+        expr: |
+          group without (topic, severity) (keymoot_finding{topic="clock"} > 0
+            or abs(keymoot_time_seconds - timestamp(keymoot_time_seconds)) > 15)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The clock of {{ $labels.instance }} differs from that of Prometheus."
+          summary: "The clock of {{ $labels.instance }} differs from the cluster's or Prometheus's."
           runbook_url: docs/reference/runbooks.md#keymootclockskew
 
       - alert: KeymootRequestsRetried
@@ -138,9 +141,7 @@ groups:
   - name: keymoot-storage
     rules:
       - alert: KeymootDataDiskLow
-        expr: |
-          group without (topic, severity) (keymoot_finding{topic="disk"} > 0
-            or keymoot_data_disk_free_bytes / keymoot_data_disk_size_bytes < 0.1)
+        expr: group without (topic, severity) (keymoot_finding{topic="disk"} > 0)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -175,8 +176,8 @@ groups:
       - alert: KeymootStatusWarning
         # Covers each finding that has no alert of its own.
         expr: |
-          max by (job, topic) (keymoot_finding{severity!="notice",
-            topic!~"not-serving|lag|slow|hsm|disk|audit|backup-missed|backup-old|pins|alerts"}) > 0
+          max by (job, topic) (keymoot_finding{severity!="notice", topic!~
+            "not-serving|lag|clock|slow|hsm|disk|audit|backup-missed|backup-old|pins|alerts"}) > 0
         labels: {severity: warning}
         annotations:
           summary: "`keymoot cluster status` has a finding about {{ $labels.topic }}."

@@ -183,6 +183,7 @@ struct km_audit_status {
     uint64_t bytes;       /* of this server's own log */
     uint64_t limit_bytes; /* what the quota and the disk allow it; 0: not known yet */
     uint64_t copy_bytes;
+    uint64_t disk_bytes;    /* the size of the disk; 0: not known yet */
     uint64_t free_bytes;    /* on the disk */
     uint64_t reserve_bytes; /* applications are refused below this much free space */
     uint64_t early_drops;   /* segments dropped before their retention ended, since the start */

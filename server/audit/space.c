@@ -453,6 +453,7 @@ void km_audit_status(struct km_audit *audit, struct km_audit_status *ret)
         .bytes = audit->log->bytes,
         .limit_bytes = audit->log->limit_bytes == UINT64_MAX ? 0 : audit->log->limit_bytes,
         .copy_bytes = copy_bytes(audit, &n_copies),
+        .disk_bytes = audit->disk_bytes,
         .free_bytes = audit->disk_bytes == 0 ? 0 : audit->free_bytes,
         .reserve_bytes = audit->reserve_bytes,
         .early_drops = audit->early_drops,

@@ -7,7 +7,7 @@
  * The job keeps no state about single keys. It visits all objects at an interval that depends on
  * the shortest schedule, and rotates those that would be overdue at the next visit. A key that
  * cannot be rotated is therefore tried once in each interval. The same visit counts the
- * noncompliant keys for the metrics. Runs on a job thread.
+ * noncompliant keys for the metrics and the findings. Runs on a job thread.
  */
 #include "server/jobs/jobs_private.h"
 
@@ -23,12 +23,14 @@
 #include "server/policy/rotation.h"
 #include "server/service/call/statistics.h"
 #include "server/service/objects/key_info.h"
+#include "server/service/state/findings.h"
 #include "server/store/store_review.h"
 #include "server/store/store_series.h"
 
 #include <string.h>
 #include <sys/param.h>
 
+#define DAY_MS (24 * 3600 * UINT64_C(1000))
 #define IDLE_MS 1000
 #define PAUSE_MS 100 /* between the rounds of a pass */
 #define OBJECTS_PER_ROUND 1024
@@ -152,12 +154,24 @@ static void count_violations(struct round *round, const struct km_object *object
 {
     const struct km_key_class *class = km_class_of(round->policy, round->token, metadata);
     struct km_key_rotation *job = round->job;
+    uint64_t retires_ms = km_algorithm_retires_ms(round->policy, class, metadata, job->pass_ms);
+    uint64_t near_ms = job->pass_ms + km_health_rules[KM_HEALTH_RETIREMENT].limit * DAY_MS;
 
     job->counts.n_overdue += is_overdue(round, class, object, metadata);
-    if (km_algorithm_retires_ms(round->policy, class, metadata, job->pass_ms) != 0)
+    if (retires_ms != 0) {
         job->counts.n_retiring++;
-    else if (!km_algorithm_complies(round->policy, class, metadata, job->pass_ms, NULL))
+        job->counts.n_near_retirement += retires_ms <= near_ms;
+    } else if (!km_algorithm_complies(round->policy, class, metadata, job->pass_ms, NULL)) {
         job->counts.n_disallowed++;
+    }
+}
+
+static void publish_counts(const struct km_key_rotation *job)
+{
+    struct km_service *service = job->env->service;
+
+    km_statistics_set_noncompliance(service->statistics, job->counts);
+    km_service_set_keys_near_retirement(service, job->counts.n_near_retirement);
 }
 
 static void rotate_if_due(struct round *round, const struct km_object *object,
@@ -248,7 +262,7 @@ static void continue_pass(struct round *round)
 
     job->is_in_pass = !is_complete;
     if (is_complete)
-        km_statistics_set_noncompliance(job->env->service->statistics, job->counts);
+        publish_counts(job);
 }
 
 /* Returns the time from the start of one pass to the next. */
@@ -302,8 +316,8 @@ unsigned km_job_rotate_keys(void *arg)
     if (!km_replica_is_leader(env->replica)) {
         job->is_in_pass = false;
         job->pass_ms = 0;
-        job->counts.n_overdue = -1; /* unknown */
-        km_statistics_set_noncompliance(job->env->service->statistics, job->counts);
+        job->counts = (struct km_noncompliance){.n_overdue = -1 /* unknown */};
+        publish_counts(job);
         return IDLE_MS;
     }
 

@@ -18,7 +18,7 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr tests/unit/test_a
 	tests/unit/test_executor tests/unit/test_file tests/unit/test_guard tests/unit/test_handle \
 	tests/unit/test_hsm_ceremony tests/unit/test_hsm_faults tests/unit/test_hsm_presets \
 	tests/unit/test_identity tests/unit/test_jwt tests/unit/test_key_cache tests/unit/test_lease \
-	tests/unit/test_levels tests/unit/test_error \
+	tests/unit/test_levels tests/unit/test_error tests/unit/test_health \
 	tests/unit/test_lineage tests/unit/test_listener tests/unit/test_log tests/unit/test_login \
 	tests/unit/test_master_key tests/unit/test_mech tests/unit/test_mech_param \
 	tests/unit/test_named_counters tests/unit/test_nng_sockets tests/unit/test_operation \
@@ -189,6 +189,8 @@ tests_unit_test_listener_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=realloc
 tests_unit_test_listener_LDADD = $(net_libs)
 
 tests_unit_test_error_LDADD = $(common_libs)
+
+tests_unit_test_health_LDADD = common/libkmtools.la $(common_libs)
 
 tests_unit_test_log_LDADD = $(common_libs)
 

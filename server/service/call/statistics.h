@@ -24,6 +24,7 @@ struct km_noncompliance {
     long long n_overdue;
     long long n_disallowed; /* the algorithm is not allowed, or was retired */
     long long n_retiring;
+    uint64_t n_near_retirement; /* those of n_retiring that KM_HEALTH_RETIREMENT concerns */
 };
 
 /* Records the counts. A negative `n_overdue` means that this server knows none of them. */

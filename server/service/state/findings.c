@@ -32,7 +32,7 @@ static void report_if_set(const struct km_findings *findings, enum km_health_id 
                           const struct km_error *problem)
 {
     if (problem->cause[0] != '\0')
-        km_health_report(findings, id, "%s", KM_ERROR_TEXT(problem));
+        km_health_report_with(findings, id, km_error_remedy(problem), "%s", problem->cause);
 }
 
 /* --- certificates --- */
@@ -359,6 +359,22 @@ static void check_policy(struct km_store *store, const struct km_policy *policy,
                               "the policy has no spare approver, so one lost key locks it");
 }
 
+void km_service_set_keys_near_retirement(struct km_service *service, uint64_t n)
+{
+    service->n_keys_near_retirement = n;
+}
+
+static void check_retirement(struct km_service *service, const struct km_findings *findings)
+{
+    uint64_t n = service->n_keys_near_retirement;
+
+    if (n > 0)
+        km_health_report(findings, KM_HEALTH_RETIREMENT,
+                         "keys whose algorithm retires within %" PRIu64 " days, at the leader's "
+                         "latest check: %" PRIu64,
+                         km_health_rules[KM_HEALTH_RETIREMENT].limit, n);
+}
+
 static void check_issuers(struct km_service *service, const struct km_policy *policy,
                           const struct km_findings *findings)
 {
@@ -483,8 +499,8 @@ static void check_storage(struct km_service *service, const struct km_findings *
     struct km_audit_status audit;
 
     km_audit_status(service->audit, &audit);
-    if (audit.reserve_bytes > 0) /* the disk has been measured */
-        km_health_check_disk(findings, own_name(service), audit.free_bytes);
+    if (audit.disk_bytes > 0)
+        km_health_check_disk(findings, own_name(service), audit.free_bytes, audit.disk_bytes);
 
     for (size_t i = 0; i < audit.n_warnings; i++) {
         const struct km_error *warning = &audit.warnings[i];
@@ -534,6 +550,7 @@ static void apply_rules(struct km_service *service, const struct km_findings *fi
     const struct km_policy *policy = policies ? policies->enforced : NULL;
 
     check_serving(service, findings);
+    km_health_check_clock(findings, "server", own_name(service), (int64_t)(km_utc_ms() - now_ms));
     check_hsm(service, findings);
     check_storage(service, findings);
     check_members(service, findings);
@@ -546,6 +563,10 @@ static void apply_rules(struct km_service *service, const struct km_findings *fi
     check_backups(service->store, now_ms, findings);
     check_erasures(service->store, findings);
     check_lockouts_and_alerts(service, findings);
+    check_retirement(service, findings);
+    if (policies && policies->is_starter)
+        km_health_report(findings, KM_HEALTH_STARTER_POLICY,
+                         "the starter policy is in force, so no change needs approval");
     if (policy) {
         check_policy(service->store, policy, now_ms, findings);
         check_issuers(service, policy, findings);

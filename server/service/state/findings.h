@@ -24,6 +24,9 @@ struct km_certificate_expiry km_service_survey_key_certificates(struct km_servic
 /* Returns that result. It is brought up to date if there are few certificates. */
 struct km_certificate_expiry km_service_key_certificates(struct km_service *service);
 
+/* Records how many keys the leader's check has counted for KM_HEALTH_RETIREMENT. */
+void km_service_set_keys_near_retirement(struct km_service *service, uint64_t n);
+
 /* Records the validity of the server's certificate and of its CA. `tls` is borrowed for the call.
  */
 void km_service_set_certificates(struct km_service *service, const struct km_tls *tls);

@@ -5,6 +5,7 @@
  */
 #include "server/service/state/policy_cache.h"
 
+#include "common/wire/message.h"
 #include "server/service/state/issuer_keys.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_policy.h"
@@ -54,6 +55,8 @@ static struct km_policies *load(struct km_service *service, struct km_error *err
     KM_CLEANUP(km_message_freep) Kml__Policy *current = km_store_current_policy(store);
     KM_CLEANUP(km_message_freep) Kml__Policy *report_only = km_store_report_only_policy(store);
     entry->policies.version = current ? current->version : 0;
+    entry->policies.is_starter =
+        !current || km_bytes_equal(current->text, km_text_bytes(km_starter_policy));
 
     enum km_err err = parse(current, &entry->policies.enforced, &cause);
     if (!err)

@@ -12,6 +12,7 @@
 /* Immutable and reference-counted. */
 struct km_policies {
     uint64_t version;              /* 0: the starter policy */
+    bool is_starter;               /* also if a later version has its text */
     uint64_t keys_version;         /* km_issuer_keys_version before `enforced` got its keys */
     struct km_policy *enforced;    /* never NULL */
     struct km_policy *report_only; /* the policy in report-only mode, or NULL */

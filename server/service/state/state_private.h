@@ -85,6 +85,8 @@ struct km_service {
     atomic_llong ca_start_s;
     atomic_llong ca_end_s;
 
+    atomic_ullong n_keys_near_retirement; /* 0 unless this server is the leader */
+
     pthread_mutex_t policies_lock;
     struct km_policies *policies; /* see policy_cache.h; NULL until the first use */
 

@@ -2,6 +2,7 @@
 """The status, doctor, the console and the metrics display the same findings."""
 
 import contextlib
+import datetime
 import json
 import re
 
@@ -46,7 +47,7 @@ class Findings(MonitoringTest):
 
         results = json.loads(self.doctor().stdout)["results"]
         (result,) = [each for each in results if each["message"] == finding["cause"]]
-        self.assertEqual(result["status"], severity)
+        self.assertEqual(result["status"], severity.replace("notice", "warning"))
         self.assertEqual(re.sub(r" --config \S+(?=`)", "", result["remedy"]), finding["remedy"])
 
         wait_until(
@@ -72,9 +73,19 @@ class Findings(MonitoringTest):
             take_backup(self.cluster, "--master-key", master_key)
             clock.set_offset(8 * DAY)
 
+        def retire_aes():
+            until = datetime.date.today() + datetime.timedelta(days=300)
+            starter = (SOURCE / "conf/policy/starter.yaml").read_text()
+            retiring = f"algorithms: {{retiring: [{{name: aes-256, until: {until}}}]}}\n"
+            self.cluster.apply_policy(starter + retiring)
+
+        self.assert_displayed("starter-policy", "notice", "no change needs approval")
+        self.assertEqual(self.metric()["starter-policy", "notice"], 1)
+
         for provoke, topic, severity, cause in [
             (user.generate_aes, "backup-missed", "warning", "keys without a backup: 1"),
             (guess_pins, "pins", "warning", "1 PIN is locked"),
+            (retire_aes, "retirement", "warning", "within 365 days.*: 1$"),
             (back_up_and_wait, "backup-old", "warning", "192 h old"),
             (master_key.unlink, "master-key", "error", "server a: .*master key"),
         ]:
@@ -85,6 +96,7 @@ class Findings(MonitoringTest):
                 self.assertEqual(self.metric()[topic, severity], 1)
 
         self.assertEqual(self.metric()["backup-missed", "warning"], 0)
+        self.assertEqual(self.metric()["starter-policy", "notice"], 0)
 
         # An earlier command finds these in other fields of the status, and would list them twice.
         self.assertLessEqual({each.topic for each in self.cluster.status().warnings}, {"restart"})
@@ -93,6 +105,16 @@ class Findings(MonitoringTest):
         rows = re.findall(r"(?m)^\| `(\S+)` \| ([a-z, ]+) \|", page.partition("by comparing")[0])
         documented = [(topic, each) for topic, names in rows for each in names.split(", ")]
         self.assertCountEqual(self.metric(), documented)
+
+    def test_a_clock_that_is_ahead_is_the_same_in_each_display(self):
+        self.cluster = self.start_cluster(3)
+        clock = Clock(self.cluster.servers[1])
+        self.cluster.restart()
+        self.console = Console(self, self.cluster)
+
+        clock.set_offset(30)
+        wait_until(lambda: "is 30 s ahead" in str(self.status()["findings"]), "b has compared")
+        self.assert_displayed("clock", "warning", "server b is 30 s ahead")
 
     def test_what_only_an_observer_sees_is_the_same_in_each_display(self):
         self.cluster = self.start_cluster(2)
