@@ -209,7 +209,7 @@ void *km_message_decode(const ProtobufCMessageDescriptor *descriptor, ProtobufCA
     return protobuf_c_message_unpack(descriptor, allocator, len, data);
 }
 
-static bool is_among(const struct km_field *fields, size_t n,
+static bool is_among(const struct km_message_field *fields, size_t n,
                      const ProtobufCMessageDescriptor *type, const ProtobufCFieldDescriptor *field)
 {
     for (size_t i = 0; i < n; i++)
@@ -238,7 +238,7 @@ static bool read_field(struct km_reader *in, struct encoded_field *ret)
 }
 
 bool km_message_is_like(const ProtobufCMessageDescriptor *descriptor, ProtobufCBinaryData a,
-                        ProtobufCBinaryData b, const struct km_field *variable, size_t n)
+                        ProtobufCBinaryData b, const struct km_message_field *variable, size_t n)
 {
     struct km_reader in_a = {.data = a.data, .len = a.len};
     struct km_reader in_b = {.data = b.data, .len = b.len};

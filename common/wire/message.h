@@ -32,7 +32,7 @@ void *km_message_decode(const ProtobufCMessageDescriptor *descriptor, ProtobufCA
                         const uint8_t *data, size_t len);
 
 /* Names a field by its message's type and its offset in the C structure. */
-struct km_field {
+struct km_message_field {
     const ProtobufCMessageDescriptor *type;
     size_t offset;
 };
@@ -41,7 +41,7 @@ struct km_field {
  * and with the same values. Only the `n` fields in `variable` may have another number, or other
  * bytes of the same length. Its time shows where the two differ. */
 bool km_message_is_like(const ProtobufCMessageDescriptor *descriptor, ProtobufCBinaryData a,
-                        ProtobufCBinaryData b, const struct km_field *variable, size_t n);
+                        ProtobufCBinaryData b, const struct km_message_field *variable, size_t n);
 
 /* Packs `message`. The caller frees ret->data. Errors: KM_ERR_NOMEM. */
 enum km_err km_message_pack(const ProtobufCMessage *message, ProtobufCBinaryData *ret) KM_CHECKED;

@@ -413,7 +413,7 @@ static enum km_flow decide(struct km_call *call)
 void km_pipeline_share_decision(struct km_call *call, ProtobufCBinaryData message,
                                 const struct km_call *decided, ProtobufCBinaryData decided_message)
 {
-    static const struct km_field variable[] = {
+    static const struct km_message_field variable[] = {
         {&kmw__request__descriptor, offsetof(Kmw__Request, id)},
         {&kmw__request__descriptor, offsetof(Kmw__Request, time_ms)},
         {&kmw__crypto_request__descriptor, offsetof(Kmw__CryptoRequest, data)},
