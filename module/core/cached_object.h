@@ -15,8 +15,7 @@
 struct km_local_decision {
     CK_MECHANISM_TYPE mechanism;
     int64_t expires_ms; /* km_boot_ms */
-    CK_FLAGS
-        functions; /* those of CKF_ENCRYPT, CKF_DECRYPT, CKF_SIGN and CKF_VERIFY that it permits */
+    CK_FLAGS functions; /* those that it permits, such as CKF_SIGN */
 
     /* For decryption and encryption in parts; see struct km_symmetric_job. They hold the key. */
     EVP_CIPHER_CTX *schedules[2];

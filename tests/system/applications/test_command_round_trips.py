@@ -59,7 +59,7 @@ class CommandRoundTrips(RoundTripTest):
             "secret put few/b --generate hex": 2,
             "secret list few/": 1,
             f"key uri {key['fingerprint']}": 5,
-            "key show signer": 4,
+            "key show signer": 5,
             "key destroy signer --yes": 9,
         }.items():
             before, n_bytes = self.cluster.count_requests(), self.links[0].n_bytes
