@@ -107,6 +107,12 @@ static enum km_err send_request(struct km_outgoing_request *call, struct km_conn
 
     *ret_is_sent = false;
     call->has_reconnected |= conn->idle_since_ms == 0; /* it has never been in the pool */
+    if (conn->has_early_request) {
+        conn->has_early_request = false;
+        *ret_is_sent = true;
+        return KM_OK;
+    }
+
     for (; call->len - at > KM_PART_MAX; at += KM_PART_MAX) {
         KM_TRY(send_part(conn, call->bytes + at, KM_PART_MAX, true /* has_more */, until));
         if (km_streaming_needs_acknowledgment(conn->channel, at == 0))
@@ -700,7 +706,8 @@ enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct k
     if (call->is_on_spare)
         km_hedging_note_slow(call->hedging, call->kind, TAKEOVER_MS);
 
-    int64_t started_ms = km_now_ms();
+    /* An early request left a round trip ago, and the server must not seem that much nearer. */
+    int64_t started_ms = km_now_ms() - (conn->has_early_request ? conn->rtt_us / 1000 : 0);
     int64_t until = earlier(started_ms + call->attempt_ms, call->deadline);
     bool is_sent;
 

@@ -352,6 +352,13 @@ static enum km_attempt_result send_with_retries(struct km_client *client,
                                                 struct km_outgoing_request *call,
                                                 const Kmw__Request *request, Kmw__Reply **ret)
 {
+    /* A process begins with one of these, and neither has a secret or an effect. */
+    if (request->op_case == KMW__REQUEST__OP_SERVER_LIST ||
+        request->op_case == KMW__REQUEST__OP_TOKEN_LIST) {
+        call->connector.early_request = call->bytes;
+        call->connector.early_request_len = call->len;
+    }
+
     enum km_attempt_result outcome = run_rounds(client, call, request, ret);
 
     if (call->refusal && outcome != KM_ATTEMPT_ANSWERED && outcome != KM_ATTEMPT_FAILED) {

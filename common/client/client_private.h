@@ -17,8 +17,9 @@ struct km_membership {
     _Atomic int64_t wasted_until_ms; /* when that one ended (km_now_ms) */
     _Atomic pid_t updater_pid;       /* the process that is updating the list of servers, or 0 */
     struct {
-        _Atomic uint64_t version; /* Reply.members_version when its list was fetched */
-        _Atomic uint64_t key;     /* its TLS key (server_key in attempt.h) at that time */
+        _Atomic uint64_t version;    /* Reply.members_version when its list was fetched */
+        _Atomic uint64_t key;        /* its TLS key (server_key in attempt.h) at that time */
+        _Atomic int64_t answered_ms; /* when it sent a list that a check can count; 0: never */
     } servers[KM_SERVERS_MAX];
 
     /* Only for the updater. The sets have a bit for each server. */

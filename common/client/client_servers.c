@@ -82,6 +82,7 @@ static int find_room(struct km_client *client)
         known->configured &= ~(1u << i);
         known->unlisted &= ~(1u << i);
         known->servers[i].version = 0;
+        known->servers[i].answered_ms = 0;
         return (int)i;
     }
 
@@ -319,6 +320,11 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
     if (has_list(reply))
         apply_notices(client, reply->server_list);
 
+    /* In a cluster with distant members, a check needs this server as a relay. */
+    if (has_list(reply) && !is_incomplete(reply) && !reply->server_list->offers_endorsements &&
+        (known->in_file & (1u << call->server)))
+        known->servers[call->server].answered_ms = km_boot_ms();
+
     finish_update(client, call->server, call->server_key, version, reply);
 }
 
@@ -470,6 +476,26 @@ static void check_indirectly(struct km_client *client, struct check *check)
         check_through(client, check);
 }
 
+/* Counts the lists that calls have just fetched. Returns when the oldest arrived, or INT64_MAX. */
+static int64_t count_recent_lists(struct km_client *client, struct check *check)
+{
+    int64_t oldest_ms = INT64_MAX;
+
+    for (unsigned i = 0; i < client->conf.n_servers; i++) {
+        int64_t answered_ms = client->membership.servers[i].answered_ms;
+
+        if (answered_ms == 0 || km_boot_ms() - answered_ms >= CHECK_VALID_MS / 2)
+            continue;
+
+        count_answer(client, check, km_pool_server(client->pool, i).name);
+        check->has_reply = true;
+        check->asked |= 1u << i;
+        oldest_ms = MIN(oldest_ms, answered_ms);
+    }
+
+    return oldest_ms;
+}
+
 /* Spares the next call the request for a list that the check has already fetched. */
 static void adopt_first_list(struct km_client *client, struct check *check)
 {
@@ -501,6 +527,7 @@ void km_client_check_servers(struct km_client *client, bool may_give_up)
     int64_t start_ms = km_now_ms();
     uint32_t all = km_client_all_servers(client);
     struct check check = {.unanswered = all, .unasked = all, .trusted = known->in_file};
+    int64_t oldest_ms = count_recent_lists(client, &check);
     bool has_measured = false;
 
     /* Wait for a server that is busy with other handshakes. Otherwise a storm of connections would
@@ -528,7 +555,7 @@ void km_client_check_servers(struct km_client *client, bool may_give_up)
         (void)check_one_of(client, &check, 1u << i, checked_ms == 0 && i < known->n_configured);
 
     adopt_first_list(client, &check);
-    known->checked_ms = km_boot_ms();
+    known->checked_ms = MIN(km_boot_ms(), oldest_ms);
     if (!check.has_reply)
         note_wasted_time(known, start_ms);
 }

@@ -97,8 +97,8 @@ void km_failures_add(struct km_failures *failures, unsigned server, enum km_err 
 /* --- one address --- */
 
 /* Answers the handshake frame `in`, or sends the first frame if it is NULL. */
-static enum km_err handshake(struct km_conn *conn, const uint8_t *in, size_t in_len,
-                             int64_t deadline)
+static enum km_err handshake(const struct km_connector *connector, struct km_conn *conn,
+                             const uint8_t *in, size_t in_len, int64_t deadline)
 {
     const uint8_t *out;
     size_t out_len;
@@ -107,6 +107,9 @@ static enum km_err handshake(struct km_conn *conn, const uint8_t *in, size_t in_
 
     if (out_len == 0)
         return err;
+    if (connector->early_request)
+        conn->has_early_request = km_channel_add_early_request(
+            conn->channel, connector->early_request, connector->early_request_len, &out, &out_len);
 
     /* After an error this is the alert, from which the server logs the cause. */
     enum km_err send_err = km_sp_send(&conn->sp, out, out_len, deadline);
@@ -114,23 +117,26 @@ static enum km_err handshake(struct km_conn *conn, const uint8_t *in, size_t in_
 }
 
 /* Continues connecting after poll has reported an event. */
-static enum km_err advance(struct km_conn *conn, int64_t deadline)
+static enum km_err advance(const struct km_connector *connector, struct km_conn *conn,
+                           int64_t deadline)
 {
     enum km_sp_state before = conn->sp.state;
     const uint8_t *in;
     size_t in_len;
 
     if (before == KM_SP_OPEN) {
-        enum km_err err = km_sp_receive(&conn->sp, KM_FRAME_MAX, km_now_ms() + 1, &in, &in_len);
+        auto receive = conn->has_early_request ? km_sp_receive_first : km_sp_receive;
+        enum km_err err = receive(&conn->sp, KM_FRAME_MAX, km_now_ms() + 1, &in, &in_len);
+
         if (err == KM_ERR_TIMEOUT) /* the rest of the frame is on its way */
             return KM_OK;
-        return err != KM_OK ? err : handshake(conn, in, in_len, deadline);
+        return err != KM_OK ? err : handshake(connector, conn, in, in_len, deadline);
     }
 
     /* Sending the ClientHello before the server's greeting has arrived saves a round trip. */
     KM_TRY(km_sp_advance(&conn->sp));
     if (before == KM_SP_DIALING && conn->sp.state == KM_SP_GREETING)
-        return handshake(conn, NULL, 0, deadline);
+        return handshake(connector, conn, NULL, 0, deadline);
     return KM_OK;
 }
 
@@ -405,7 +411,7 @@ static void on_event(struct km_connector *connector, struct km_dial *dial, unsig
     struct km_conn *conn = dial->conns[i];
     unsigned address = i == SECOND ? dial->connected_at : i;
     bool was_greeted = conn->sp.state == KM_SP_OPEN;
-    enum km_err err = advance(conn, dial->deadline);
+    enum km_err err = advance(connector, conn, dial->deadline);
     int cause = conn->sp.sys_errno;
 
     if (err == KM_OK && conn->sp.state != KM_SP_DIALING) {
@@ -680,13 +686,24 @@ bool km_connector_is_pending(const struct km_connector *connector)
     return false;
 }
 
+/* The next call would take the reply to such a request for its own. */
+static bool has_early_request(const struct km_dial *dial)
+{
+    for (unsigned i = 0; i < N_CONNS; i++)
+        if (dial->conns[i] && dial->conns[i]->has_early_request)
+            return true;
+
+    return false;
+}
+
 void km_connector_hand_over(struct km_connector *from, struct km_connector *to)
 {
     for (unsigned s = 0; s < KM_SERVERS_MAX; s++) {
         struct km_dial *dial = from->dials[s];
         uint32_t down = from->down & (1u << s);
 
-        if (!is_active(dial) || !dial->is_connected || !owns_sockets(dial))
+        if (!is_active(dial) || !dial->is_connected || !owns_sockets(dial) ||
+            has_early_request(dial))
             continue;
 
         km_failures_add(from->failures, s, KM_ERR_TIMEOUT, "%s",

@@ -28,6 +28,11 @@ struct km_connector {
     int64_t queue_end;  /* a server's greeting postpones the deadline to this time; may be 0 */
     bool is_background; /* no call depends on it, so lookups are never urgent */
 
+    /* If set, new connections carry this request in their handshake; see km_conn.has_early_request.
+     * Several servers may get it. */
+    const uint8_t *early_request;
+    size_t early_request_len;
+
     uint32_t reached; /* a bit for each server that has accepted a TCP connection */
     uint32_t greeted; /* a bit for each server that has sent its greeting */
     uint32_t failed;  /* a bit for each server to which connecting has failed */

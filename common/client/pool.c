@@ -184,7 +184,11 @@ struct km_conn *km_pool_take(struct km_pool *pool, unsigned server)
 void km_pool_put(struct km_pool *pool, struct km_conn *conn)
 {
     unsigned i = conn->server;
+
     conn->idle_since_ms = km_now_ms();
+    if (conn->has_early_request)
+        conn->discard_until = conn->idle_since_ms + DISCARD_WAIT_MS;
+    conn->has_early_request = false;
 
     struct km_process_state *process = km_pool_lock(pool);
     if (process && conn->generation == process->generation[i] &&

@@ -27,6 +27,7 @@ struct km_conn {
     int64_t idle_since_ms; /* when it was last returned to the pool; 0 if it is new */
     unsigned rtt_us;       /* the round-trip time of the network */
     unsigned generation;
+    bool has_early_request; /* it was sent with the handshake, and its reply is unread */
     int64_t discard_until;  /* when to stop waiting for an unwanted reply; 0 if none is due */
     _Atomic uint64_t *slot; /* its place in the process state's list of descriptors */
 };

@@ -12,6 +12,7 @@
 #include "common/util/try.h"
 #include "common/wire/handshake.h"
 #include "common/wire/revocation.h"
+#include "common/wire/streaming.h"
 
 #include <assert.h>
 #include <openssl/err.h>
@@ -25,12 +26,13 @@
 enum kind { KM_FRAME_HANDSHAKE = 1, KM_FRAME_DATA = 2, KM_FRAME_MORE = 3 };
 static const uint8_t magic[] = {'K', 'M', 'T', KM_FRAME_VERSION};
 
-#define RECORD_HEADER_LEN 5u       /* type, version, length */
-#define RECORD_MAX (16384u + 256u) /* RFC 8446 5.2 */
-#define RECORDS_MAX 32u            /* in a frame; each can be a KeyUpdate, which derives keys */
-#define FRAME_CAP_MIN 1024u        /* the initial size of the buffer for outgoing frames */
-#define PLAIN_KEPT 4096u           /* the largest buffer that an idle channel keeps */
-#define SMALL_PART_MAX 2048u       /* parts up to this size are encrypted from the stack */
+#define RECORD_HEADER_LEN 5u        /* type, version, length */
+#define RECORD_MAX (16384u + 256u)  /* RFC 8446 5.2 */
+#define RECORDS_MAX 32u             /* in a frame; each can be a KeyUpdate, which derives keys */
+#define EARLY_RECORDS_LEN_MAX 1024u /* the records of an early request */
+#define FRAME_CAP_MIN 1024u         /* the initial size of the buffer for outgoing frames */
+#define PLAIN_KEPT 4096u            /* the largest buffer that an idle channel keeps */
+#define SMALL_PART_MAX 2048u        /* parts up to this size are encrypted from the stack */
 
 static const char removed_server[] =
     "revoked certificate of a removed server; a successor needs a new key";
@@ -173,6 +175,7 @@ void km_channel_free(struct km_channel *channel)
     SSL_SESSION_free(channel->ticket);
     km_channel_wipe(channel);
     free(channel->plain);
+    free(channel->early);
     free(channel->io.out);
     km_tls_unref(channel->tls);
     free(channel);
@@ -280,6 +283,31 @@ static enum km_err confirm(struct km_channel *channel, bool *ret_done)
     return KM_OK;
 }
 
+/* Keeps the records that follow the client's Finished, as a DATA frame. */
+static enum km_err keep_early_request(struct km_channel *channel)
+{
+    const struct km_frame_io *io = &channel->io;
+
+    if (!channel->tls->is_server || !km_streaming_allows_early_request(channel) ||
+        io->in_len > EARLY_RECORDS_LEN_MAX)
+        return refuse(channel, KM_ERR_PROTO, "unexpected data after the handshake");
+
+    channel->early = malloc(1 + io->in_len);
+    if (!channel->early)
+        return refuse(channel, KM_ERR_NOMEM, km_err_text(KM_ERR_NOMEM));
+
+    channel->early[0] = KM_FRAME_DATA;
+    memcpy(channel->early + 1, io->in, io->in_len);
+    channel->early_len = 1 + io->in_len;
+    return KM_OK;
+}
+
+uint8_t *km_channel_take_early_request(struct km_channel *channel, size_t *ret_len)
+{
+    *ret_len = channel->early_len;
+    return KM_TAKE(channel->early);
+}
+
 /* Runs one step of the handshake. The output is in io.out; after a failure it may be an alert. */
 static enum km_err step(struct km_channel *channel, bool *ret_done)
 {
@@ -290,7 +318,7 @@ static enum km_err step(struct km_channel *channel, bool *ret_done)
     if (n == 1) {
         KM_TRY(km_channel_verify_peer(channel, SSL_get0_peer_certificate(channel->ssl)));
         if (channel->io.in_len > 0)
-            return refuse(channel, KM_ERR_PROTO, "unexpected data after the handshake");
+            KM_TRY(keep_early_request(channel));
 
         /* The client learns whether its certificate was accepted only from the server's next
          * frame. */
@@ -358,19 +386,13 @@ static enum km_err reserve_plain(struct km_channel *channel, size_t size)
     return KM_OK;
 }
 
-enum km_err km_channel_seal(struct km_channel *channel, const uint8_t *data, size_t len,
-                            bool has_more, const uint8_t **ret_frame, size_t *ret_len)
+/* Appends the encrypted part to the outgoing frame. */
+static enum km_err add_part(struct km_channel *channel, enum kind kind, const uint8_t *data,
+                            size_t len, const uint8_t **ret_frame, size_t *ret_len)
 {
-    assert(len <= KM_PART_MAX);
-    enum kind kind = has_more ? KM_FRAME_MORE : KM_FRAME_DATA;
     uint8_t small[1 + SMALL_PART_MAX];
     KM_CLEANUP(km_freep) uint8_t *large = NULL;
     size_t written;
-
-    if (channel->state != KM_CH_OPEN)
-        return KM_ERR_TLS;
-
-    KM_TRY(begin_frame(channel, kind));
 
     /* channel->plain cannot be the buffer here, because `data` may point into it. */
     uint8_t *plain = small;
@@ -394,6 +416,27 @@ enum km_err km_channel_seal(struct km_channel *channel, const uint8_t *data, siz
     *ret_frame = channel->io.out;
     *ret_len = channel->io.out_len;
     return KM_OK;
+}
+
+bool km_channel_add_early_request(struct km_channel *channel, const uint8_t *data, size_t len,
+                                  const uint8_t **frame, size_t *frame_len)
+{
+    return channel->state == KM_CH_CONFIRM && km_streaming_allows_early_request(channel) &&
+           len <= EARLY_RECORDS_LEN_MAX / 2 && *frame_len <= KM_FRAME_MAX - EARLY_RECORDS_LEN_MAX &&
+           add_part(channel, KM_FRAME_DATA, data, len, frame, frame_len) == KM_OK;
+}
+
+enum km_err km_channel_seal(struct km_channel *channel, const uint8_t *data, size_t len,
+                            bool has_more, const uint8_t **ret_frame, size_t *ret_len)
+{
+    assert(len <= KM_PART_MAX);
+    enum kind kind = has_more ? KM_FRAME_MORE : KM_FRAME_DATA;
+
+    if (channel->state != KM_CH_OPEN)
+        return KM_ERR_TLS;
+
+    KM_TRY(begin_frame(channel, kind));
+    return add_part(channel, kind, data, len, ret_frame, ret_len);
 }
 
 /* Decrypts all of io.in into `plain`. */

@@ -134,6 +134,16 @@ enum km_err km_channel_handshake(struct km_channel *channel, const uint8_t *in, 
                                  const uint8_t **ret_frame, size_t *ret_len,
                                  bool *ret_done) KM_CHECKED;
 
+/* On a client, adds a short request to the frame that km_channel_handshake has just returned, and
+ * updates `*frame` and `*frame_len`. The server's reply follows its last handshake frame. Returns
+ * false unless that frame is the client's last, the server allows this, and the request fits. */
+bool km_channel_add_early_request(struct km_channel *channel, const uint8_t *data, size_t len,
+                                  const uint8_t **frame, size_t *frame_len);
+
+/* On a server whose handshake is done, returns the client's early request as a frame for
+ * km_channel_open, or NULL if it sent none. The caller frees it. */
+uint8_t *km_channel_take_early_request(struct km_channel *channel, size_t *ret_len);
+
 /* Encrypts at most KM_PART_MAX bytes of a message into one frame, which is valid until the next
  * call. `has_more` means that further parts follow. Errors: KM_ERR_TLS, KM_ERR_NOMEM. */
 enum km_err km_channel_seal(struct km_channel *channel, const uint8_t *data, size_t len,

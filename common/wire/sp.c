@@ -360,6 +360,14 @@ enum km_err km_sp_receive(struct km_sp *sp, size_t reply_max, int64_t deadline, 
     return receive(sp, reply_max, true /* may_read_ahead */, deadline, ret, ret_len);
 }
 
+enum km_err km_sp_receive_first(struct km_sp *sp, size_t reply_max, int64_t deadline,
+                                const uint8_t **ret, size_t *ret_len)
+{
+    KM_TRY(receive(sp, reply_max, false /* may_read_ahead */, deadline, ret, ret_len));
+    sp->n_received = 0;
+    return KM_OK;
+}
+
 enum km_err km_sp_receive_next(struct km_sp *sp, size_t reply_max, int64_t deadline,
                                const uint8_t **ret, size_t *ret_len)
 {

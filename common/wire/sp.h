@@ -92,6 +92,10 @@ enum km_err km_sp_send(struct km_sp *sp, const uint8_t *data, size_t len,
 enum km_err km_sp_receive(struct km_sp *sp, size_t reply_max, int64_t deadline, const uint8_t **ret,
                           size_t *ret_len) KM_CHECKED;
 
+/* As km_sp_receive, for a reply that another one follows. km_sp_receive then returns that. */
+enum km_err km_sp_receive_first(struct km_sp *sp, size_t reply_max, int64_t deadline,
+                                const uint8_t **ret, size_t *ret_len) KM_CHECKED;
+
 /* As km_sp_receive, for one of several replies to the same request. It leaves the later ones
  * unread, and must not be called again after an error. */
 enum km_err km_sp_receive_next(struct km_sp *sp, size_t reply_max, int64_t deadline,

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The ALPN protocol for streamed messages. An older server selects no protocol and an older client
- * offers none, so every part is acknowledged on their connections. No state.
+ * The ALPN protocols. The oldest servers select none and the oldest clients offer none, so every
+ * part is acknowledged on their connections. No state.
  */
 #include "common/wire/streaming.h"
 
@@ -9,8 +9,8 @@
 
 #include <string.h>
 
-/* A list of one name, which follows its length. */
-static const unsigned char protocols[] = "\016keymoot-stream";
+/* Each name follows its length. The first is preferred, and includes the second. */
+static const unsigned char protocols[] = "\015keymoot-early\016keymoot-stream";
 #define PROTOCOLS_LEN (sizeof(protocols) - 1)
 
 static int select_protocol(SSL *ssl, const unsigned char **ret, unsigned char *ret_len,
@@ -39,5 +39,14 @@ bool km_streaming_needs_acknowledgment(const struct km_channel *channel, bool is
     unsigned len;
 
     SSL_get0_alpn_selected(channel->ssl, &name, &len);
-    return is_first_part || len != protocols[0] || memcmp(name, protocols + 1, len) != 0;
+    return is_first_part || len == 0;
+}
+
+bool km_streaming_allows_early_request(const struct km_channel *channel)
+{
+    const unsigned char *name;
+    unsigned len;
+
+    SSL_get0_alpn_selected(channel->ssl, &name, &len);
+    return len == protocols[0] && memcmp(name, protocols + 1, len) == 0;
 }

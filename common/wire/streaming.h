@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Negotiates with ALPN (RFC 7301) that the later parts of a long message follow each other
- * without acknowledgments (docs/formats/wire.md). One thread at a time uses a channel.
+ * Negotiates with ALPN (RFC 7301) what a sender need not wait for: the later parts of a long
+ * message follow each other without acknowledgments, and an early request travels in the client's
+ * last handshake frame (docs/formats/wire.md). One thread at a time uses a channel.
  */
 #pragma once
 
@@ -17,3 +18,6 @@ enum km_err km_streaming_offer(struct km_channel *channel) KM_CHECKED;
 /* True if the receiver acknowledges a MORE frame on the open `channel`. With streaming, it does so
  * only for the first part of a message. */
 bool km_streaming_needs_acknowledgment(const struct km_channel *channel, bool is_first_part);
+
+/* True if both ends have agreed on early requests. Known from the server's first flight on. */
+bool km_streaming_allows_early_request(const struct km_channel *channel);

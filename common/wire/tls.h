@@ -53,6 +53,8 @@ struct km_channel {
     uint8_t *plain; /* the last decrypted part; wiped by the next km_channel_open */
     size_t plain_len;
     size_t plain_cap;
+    uint8_t *early; /* on a server, the frame for km_channel_take_early_request */
+    size_t early_len;
     SSL_SESSION *ticket;
     struct km_identity peer;
     char expect[KM_NAME_MAX + 1];      /* on a client, the expected name of the server */

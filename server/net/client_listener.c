@@ -15,6 +15,7 @@
 #include "common/client/client.h"
 #include "common/net/admission.h"
 #include "common/pkcs11/cryptoki.h"
+#include "common/util/try.h"
 #include "common/util/clock.h"
 #include "common/util/log_limiter.h"
 #include "common/util/secret.h"
@@ -119,6 +120,10 @@ struct connection {
     atomic_bool is_admitted;     /* charged to the identity's share of the connections */
     const char *refusal;         /* why the current request is being discarded, or NULL */
 
+    /* The frame that came with the handshake, until the handshake's last reply has been written. */
+    uint8_t *early_request;
+    size_t early_request_len;
+
     /* The parts of a multi-part request that have arrived. */
     uint8_t *request_data;
     size_t request_len;
@@ -211,6 +216,7 @@ static void unref_conn(struct connection *conn)
         atomic_fetch_sub(&listener->n_used, 1);
 
     drop_request(conn);
+    free(conn->early_request);
     km_channel_free(conn->channel);
     drop_reply(conn);
     km_pipe_unref(conn->pipe);
@@ -535,6 +541,17 @@ static void finish_handshake(struct connection *conn)
     }
 }
 
+static void on_message(void *arg, const struct km_pipe_header *header, const uint8_t *body,
+                       size_t len);
+
+static void on_early_request(void *arg, const struct km_pipe_header *header)
+{
+    struct connection *conn = arg;
+    KM_CLEANUP(km_freep) uint8_t *frame = KM_TAKE(conn->early_request);
+
+    on_message(conn, header, frame, conn->early_request_len);
+}
+
 static void on_handshake(struct connection *conn, const struct km_pipe_header *header,
                          const uint8_t *body, size_t body_len)
 {
@@ -561,9 +578,14 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
         return;
     }
 
-    if (is_done)
+    if (is_done) {
         finish_handshake(conn);
-    km_pipe_send(conn->pipe, header, frame, len);
+        conn->early_request =
+            km_channel_take_early_request(conn->channel, &conn->early_request_len);
+    }
+
+    km_pipe_send_more(conn->pipe, header, frame, len,
+                      conn->early_request ? on_early_request : NULL);
 }
 
 /* Appends a part to conn->request_data. Returns false if no buffer is available. */

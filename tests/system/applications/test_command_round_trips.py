@@ -4,13 +4,16 @@
 import json
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from fixture import USER_PIN, wait_until
 from fixture.agent import write_private
+from fixture.application import run_pkcs11_tool
 from fixture.forwarder import Forwarder
 
 from .test_round_trips import RoundTripTest
 
-HANDSHAKE = 2
+HANDSHAKE = 2  # with the first request, if that asks for the servers or the tokens
 SERVER_LIST = 1
 
 
@@ -75,11 +78,25 @@ class CommandRoundTrips(RoundTripTest):
 
         self.assertEqual(excesses, {})
 
-    def test_a_command_asks_a_majority_for_the_list_of_servers_only_once(self):
-        def is_short():
-            count = self.count(lambda: self.keymoot("secret get few/a"))
-            return count <= 2 * (HANDSHAKE + SERVER_LIST) + 2
+    def assert_usually_at_most(self, limit, work):
+        """On a slow machine, a request may go to two servers, or a greeting be sent by itself."""
+        wait_until(lambda: self.count(work) <= limit, f"it takes {limit} round trips")
 
-        # On a slow machine, a request may go to two servers, or a greeting be sent by itself.
+    def test_a_command_takes_six_round_trips_with_the_check_of_a_majority(self):
         self.start(size=3)
-        wait_until(is_short, "a command takes eight round trips")
+
+        for line in "secret get few/a", "sign @text --key signer --out @signature --force":
+            self.assert_usually_at_most(2 * HANDSHAKE + 2, lambda: self.keymoot(line))
+
+    @pytest.mark.program("pkcs11-tool")
+    def test_pkcs11_tool_asks_each_server_of_the_majority_once(self):
+        def sign():
+            options = "--token-label", "shared", "--label", "signer", "-m", "ECDSA-SHA256"
+            done = run_pkcs11_tool(config, "--sign", *options, "-i", __file__)
+            self.assertEqual(done.returncode, 0, done.stderr)
+
+        self.start(size=3)
+        config = self.cluster.directory / "client.conf"
+
+        # The login, the search and the signature are separate calls of PKCS#11.
+        self.assert_usually_at_most(2 * HANDSHAKE + SERVER_LIST + 3, sign)
