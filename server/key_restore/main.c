@@ -727,8 +727,8 @@ int main(int argc, char **argv)
                                                KEY_RESTORE_SUMMARY};
 
     if (argc < 2 || strcmp(argv[1], command.name) != 0) {
-        fputs("keymoot-key-restore " PACKAGE_VERSION " implements `keymoot key restore`; see its "
-              "--help\n",
+        fputs("keymoot-key-restore " PACKAGE_VERSION " is for internal use by keymoot, and "
+              "implements its command \"key restore\"\n",
               stderr);
         return CLI_USAGE;
     }

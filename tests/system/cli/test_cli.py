@@ -104,4 +104,4 @@ def test_the_program_of_key_restore_names_its_command(arguments):
     command = [BUILD / "keymoot-key-restore", *arguments]
     process = subprocess.run(command, capture_output=True, text=True)
 
-    assert "implements `keymoot key restore`" in process.stderr
+    assert 'implements its command "key restore"' in process.stderr
