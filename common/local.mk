@@ -301,6 +301,8 @@ common_libkmcommon_la_SOURCES = \
 	common/util/hex.h \
 	common/util/identity.c \
 	common/util/identity.h \
+	common/util/x509_name.c \
+	common/util/x509_name.h \
 	common/util/log.c \
 	common/util/log.h \
 	common/util/quote.c \

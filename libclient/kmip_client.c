@@ -6,18 +6,16 @@
 #include "libclient/kmip_client.h"
 
 #include "common/util/sanitize.h"
+#include "common/util/x509_name.h"
 
 #include <openssl/x509.h>
-#include <string.h>
 
 bool kmip_client_of(const X509 *cert, struct kmip_client *ret)
 {
     const X509_NAME *subject = X509_get_subject_name(cert);
-    int full_len = X509_NAME_get_text_by_NID(subject, NID_commonName, NULL, 0);
 
-    /* The lengths differ if the name was truncated or contains a NUL byte. */
-    if (X509_NAME_get_text_by_NID(subject, NID_commonName, ret->name, sizeof(ret->name)) <= 0 ||
-        strlen(ret->name) != (size_t)full_len || !km_is_name(ret->name))
+    if (!km_x509_name_text(subject, NID_commonName, ret->name, sizeof(ret->name)) ||
+        !km_is_name(ret->name))
         return false;
 
     km_serial_format(cert, ret->serial);

@@ -192,7 +192,7 @@ bool certificate_has_key(const X509 *certificate, const EVP_PKEY *key)
 static bool hash_key(const X509 *certificate, uint8_t ret[SHA256_DIGEST_LENGTH])
 {
     return ASN1_item_digest(ASN1_ITEM_rptr(X509_PUBKEY), EVP_sha256(),
-                            X509_get_X509_PUBKEY(certificate), ret, NULL) == 1;
+                            (void *)X509_get_X509_PUBKEY(certificate), ret, NULL) == 1;
 }
 
 /* Likewise in the normal encoding. A key that OpenSSL cannot decode stays as it is. */

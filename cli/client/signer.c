@@ -97,9 +97,16 @@ static enum cli_exit sign_body(const struct signer *signer, uint8_t *body, int l
         signer_sign(signer, signer_input(signer, km_bytes(body, (size_t)len), hash), &value);
     OPENSSL_free(body);
 
-    /* Without this flag, OpenSSL drops the signature's trailing zero bits. */
+    /* Unless it is told that no bit is unused, OpenSSL 3 drops the signature's trailing zero bits.
+     */
+#if OPENSSL_VERSION_MAJOR >= 4
+    km_check_allocation(code != CLI_OK ||
+                        ASN1_BIT_STRING_set1(bits, value.data, value.len, 0) == 1);
+    OPENSSL_free(value.data);
+#else
     ASN1_STRING_set0(bits, value.data, (int)value.len);
     bits->flags |= ASN1_STRING_FLAG_BITS_LEFT;
+#endif
 
     return code == CLI_OK ? identify(signer, (X509_ALGOR *)algorithm) : code;
 }

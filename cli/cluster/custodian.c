@@ -55,7 +55,7 @@ static enum km_err read_custodian(const char *path, const struct km_client_conf 
     ret->der.len = (size_t)len;
 
     /* Refusing would stop scheduled backups. */
-    if (X509_cmp_current_time(X509_get0_notAfter(ret->certificate)) < 0)
+    if (km_validity_of(ret->certificate).end_s <= time(NULL))
         km_log(KM_LOG_WARN,
                "%s has expired; check that this custodian still has the key, and renew it", path);
     return KM_OK;

@@ -172,8 +172,8 @@ static bool open_pkcs8(void *arg, const struct km_secret *passphrase)
 
     pkcs8_fini(key);
     if (!PKCS12_pbe_crypt(key->algorithm, (const char *)passphrase->data, (int)passphrase->len,
-                          key->content->data, key->content->length, &key->plain, &key->len,
-                          0 /* en_de */))
+                          ASN1_STRING_get0_data(key->content), ASN1_STRING_length(key->content),
+                          &key->plain, &key->len, 0 /* en_de */))
         return false;
 
     key->info = d2i_PKCS8_PRIV_KEY_INFO(NULL, &(const uint8_t *){key->plain}, key->len);
@@ -257,7 +257,8 @@ static bool decode_java_secret(struct key_bundle *bundle, const PKCS12_SAFEBAG *
         return key_bundle_fail(bundle, KEY_BUNDLE_DAMAGED);
 
     const ASN1_OCTET_STRING *der = value->value.octet_string;
-    X509_SIG *encrypted = d2i_X509_SIG(NULL, &(const uint8_t *){der->data}, der->length);
+    X509_SIG *encrypted =
+        d2i_X509_SIG(NULL, &(const uint8_t *){ASN1_STRING_get0_data(der)}, ASN1_STRING_length(der));
     KM_CLEANUP(pkcs8_fini) struct pkcs8 key = {0};
     bool is_ok = encrypted ? unlock_pkcs8(bundle, encrypted, &key)
                            : key_bundle_fail(bundle, KEY_BUNDLE_DAMAGED);

@@ -9,6 +9,7 @@
 #include "common/util/log.h"
 #include "common/util/quote.h"
 #include "common/util/try.h"
+#include "common/util/x509_name.h"
 #include "common/wire/tls_key.h"
 
 #include <errno.h>
@@ -179,9 +180,9 @@ void pki_ca_cluster(const X509 *cert, char ret[KM_NAME_MAX + 1])
     char common_name[KM_NAME_MAX + 1];
 
     ret[0] = '\0';
-    if (X509_NAME_get_text_by_NID(subject, NID_commonName, common_name, sizeof(common_name)) > 0 &&
+    if (km_x509_name_text(subject, NID_commonName, common_name, sizeof(common_name)) &&
         strcmp(common_name, KM_CA_COMMON_NAME) == 0)
-        X509_NAME_get_text_by_NID(subject, NID_organizationName, ret, KM_NAME_MAX + 1);
+        km_x509_name_text(subject, NID_organizationName, ret, KM_NAME_MAX + 1);
 }
 
 enum km_err pki_ca_read(const char *dir, struct km_issuer *ret, struct km_error *error)

@@ -15,6 +15,7 @@
 #include "common/util/sanitize.h"
 #include "common/util/sha256.h"
 #include "common/util/try.h"
+#include "common/util/x509_name.h"
 #include "common/wire/revocation.h"
 #include "common/wire/tls_key.h"
 
@@ -38,24 +39,18 @@ static bool add_extension(STACK_OF(X509_EXTENSION) * list, int nid, const char *
     return extension && sk_X509_EXTENSION_push(list, extension) > 0;
 }
 
-static bool add_subject_entry(X509_REQ *request, int nid, const char *value)
-{
-    return X509_NAME_add_entry_by_NID(X509_REQ_get_subject_name(request), nid, MBSTRING_UTF8,
-                                      (const unsigned char *)value, -1, -1, 0) == 1;
-}
-
 /* Returns the unsigned request. Free it with X509_REQ_free. */
 static X509_REQ *draft_request(const struct km_identity *id, EVP_PKEY *key)
 {
     STACK_OF(X509_EXTENSION) *extensions = sk_X509_EXTENSION_new_null();
     X509_REQ *request = X509_REQ_new();
+    KM_CLEANUP(km_x509_name_freep) X509_NAME *subject = km_x509_name_new(id->cluster, id->name);
     bool is_server = id->role == KM_ROLE_SERVER;
     char names[KM_IDENTITY_MAX + sizeof("URI:")];
 
     snprintf(names, sizeof(names), "URI:%s", id->uri);
     km_check_allocation(extensions && request && X509_REQ_set_pubkey(request, key) == 1 &&
-                        add_subject_entry(request, NID_organizationName, id->cluster) &&
-                        add_subject_entry(request, NID_commonName, id->name) &&
+                        subject && X509_REQ_set_subject_name(request, subject) == 1 &&
                         add_extension(extensions, NID_ext_key_usage,
                                       is_server ? "serverAuth,clientAuth" : "clientAuth") &&
                         add_extension(extensions, NID_subject_alt_name, names) &&

@@ -355,8 +355,7 @@ static bool keep_certificate(struct enrollment *job)
 
     KM_CLEANUP(km_x509_freep) X509 *cert = pki_parse_cert(file.data, file.len);
     if (!cert || X509_check_private_key(cert, job->key) != 1 ||
-        X509_issuer_name_cmp(cert, job->cert) != 0 ||
-        X509_cmp_current_time(X509_get0_notAfter(cert)) <= 0)
+        X509_issuer_name_cmp(cert, job->cert) != 0 || km_validity_of(cert).end_s <= time(NULL))
         return false;
 
     X509_free(job->cert);

@@ -7,6 +7,7 @@
 
 #include "common/util/openssl_cleanup.h"
 #include "common/util/secret.h"
+#include "common/util/x509_name.h"
 
 #include <openssl/bn.h>
 #include <openssl/core_names.h>
@@ -72,10 +73,11 @@ bool km_key_has_tls_curve(const EVP_PKEY *key)
            (nid == NID_X9_62_prime256v1 || nid == NID_secp384r1 || nid == NID_secp521r1);
 }
 
-static bool add_subject_entry(X509 *cert, int nid, const char *value)
+static bool set_subject(X509 *cert, const char *cluster, const char *common_name)
 {
-    return X509_NAME_add_entry_by_NID(X509_get_subject_name(cert), nid, MBSTRING_UTF8,
-                                      (const unsigned char *)value, -1, -1, 0) == 1;
+    KM_CLEANUP(km_x509_name_freep) X509_NAME *name = km_x509_name_new(cluster, common_name);
+
+    return name && X509_set_subject_name(cert, name) == 1;
 }
 
 static bool set_validity(X509 *cert, const X509 *signer, int days)
@@ -122,8 +124,7 @@ enum km_err km_issuer_sign(const struct km_issuer *issuer, const char *common_na
     KM_CLEANUP(km_x509_freep) X509 *cert = X509_new();
     X509 *signer = issuer->cert ? issuer->cert : cert;
 
-    bool is_signed = cert && add_subject_entry(cert, NID_organizationName, issuer->cluster) &&
-                     add_subject_entry(cert, NID_commonName, common_name) &&
+    bool is_signed = cert && set_subject(cert, issuer->cluster, common_name) &&
                      km_issuer_fill(cert, signer, extensions, key, days) &&
                      X509_sign(cert, issuer->key, NULL /* the default digest */) > 0;
 

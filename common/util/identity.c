@@ -9,6 +9,7 @@
 #include "common/util/sanitize.h"
 
 #include "common/util/array.h"
+#include "common/util/x509_name.h"
 
 #include <arpa/inet.h>
 #include <inttypes.h>
@@ -206,11 +207,10 @@ void km_serial_format(const X509 *cert, char ret[KM_SERIAL_MAX])
 
 static bool names_enrollment_issuer(const X509 *cert)
 {
-    char name[sizeof(KM_ENROLLMENT_ISSUER) + 1];
-    int len =
-        X509_NAME_get_text_by_NID(X509_get_issuer_name(cert), NID_commonName, name, sizeof(name));
+    char name[sizeof(KM_ENROLLMENT_ISSUER)];
 
-    return len > 0 && strcmp(name, KM_ENROLLMENT_ISSUER) == 0;
+    return km_x509_name_text(X509_get_issuer_name(cert), NID_commonName, name, sizeof(name)) &&
+           strcmp(name, KM_ENROLLMENT_ISSUER) == 0;
 }
 
 /* Copies the certificate's URI to `ret`. Returns false unless there is exactly one. */

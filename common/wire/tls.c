@@ -680,9 +680,9 @@ static enum km_err check_successor(const struct km_tls *tls, const struct km_tls
     if (!may_change_identity && strcmp(tls->self.uri, old->self.uri) != 0)
         return km_fail(error, KM_ERR_IDENTITY, "%s is the certificate of %s, expected %s", path,
                        tls->self.uri, old->self.uri);
-    if (X509_cmp_current_time(X509_get0_notAfter(leaf)) < 0)
+    if (km_validity_of(leaf).end_s <= time(NULL))
         return km_fail(error, KM_ERR_TLS, "%s has expired", path);
-    if (X509_cmp_current_time(X509_get0_notBefore(leaf)) > 0)
+    if (km_validity_of(leaf).start_s > time(NULL))
         return km_fail(error, KM_ERR_TLS, "%s is not valid yet", path);
 
     /* A client's CA file need not contain its own CA. But if it did, then a file is now truncated

@@ -116,13 +116,19 @@ static void *parse(ProtobufCBinaryData der, const ASN1_ITEM *type)
 
 /* --- shapes --- */
 
+/* The result is borrowed. */
+static ProtobufCBinaryData bytes_of(const ASN1_STRING *string)
+{
+    return km_bytes(ASN1_STRING_get0_data(string), (size_t)ASN1_STRING_length(string));
+}
+
 /* A compressed point needs a square root. That is one exponentiation if the prime is 3 modulo 4, as
  * for every supported curve, and can otherwise take hundreds (SEC 1 2.3.4 and C.2). */
 static bool is_cheap_curve(const ASN1_TYPE *curve)
 {
     if (!curve || curve->type != V_ASN1_SEQUENCE)
         return true;
-    if (curve->value.sequence->length > CURVE_MAX)
+    if (ASN1_STRING_length(curve->value.sequence) > CURVE_MAX)
         return false;
 
     /* A FieldID has the syntax of an AlgorithmIdentifier. Only a prime field has an integer. */
@@ -131,9 +137,9 @@ static bool is_cheap_curve(const ASN1_TYPE *curve)
     bool is_cheap = false;
 
     if (field && field->parameter && field->parameter->type == V_ASN1_INTEGER) {
-        const ASN1_INTEGER *prime = field->parameter->value.integer;
+        const ProtobufCBinaryData prime = bytes_of(field->parameter->value.integer);
 
-        is_cheap = prime->length > 0 && prime->data[prime->length - 1] % 4 == 3;
+        is_cheap = prime.len > 0 && prime.data[prime.len - 1] % 4 == 3;
     }
 
     X509_ALGOR_free(field);
@@ -173,9 +179,9 @@ static bool is_cheap_to_verify_with(const key_info *info)
     if (nid != NID_rsaEncryption && nid != NID_rsassaPss)
         return nid == NID_ED25519 || nid == NID_ED448 || strstr(OBJ_nid2ln(nid), "ML-DSA-");
 
-    rsa_key *rsa = parse(km_bytes(info->key->data, (size_t)info->key->length), rsa_key_it());
-    bool is_cheap =
-        rsa && rsa->modulus->length <= MODULUS_MAX && rsa->exponent->length <= EXPONENT_MAX;
+    rsa_key *rsa = parse(bytes_of(info->key), rsa_key_it());
+    bool is_cheap = rsa && ASN1_STRING_length(rsa->modulus) <= MODULUS_MAX &&
+                    ASN1_STRING_length(rsa->exponent) <= EXPONENT_MAX;
 
     ASN1_item_free((ASN1_VALUE *)rsa, rsa_key_it());
     return is_cheap;
@@ -347,8 +353,9 @@ static bool is_cheap_ec_key(const uint8_t *der, int len)
         return false;
 
     bool is_cheap = is_cheap_curve(outline->curve);
+    const ProtobufCBinaryData scalar = bytes_of(outline->scalar);
 
-    OPENSSL_cleanse(outline->scalar->data, (size_t)outline->scalar->length);
+    OPENSSL_cleanse(scalar.data, scalar.len);
     ASN1_item_free((ASN1_VALUE *)outline, ec_key_it());
     return is_cheap;
 }

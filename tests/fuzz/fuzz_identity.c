@@ -8,6 +8,7 @@
 
 #include "common/crypto/invitation.h"
 #include "common/util/identity.h"
+#include "common/util/x509_name.h"
 #include "common/wire/x509.h"
 
 #include <openssl/evp.h>
@@ -35,9 +36,10 @@ static void make_workload(X509 *cert)
 
     X509_EXTENSION *comment = X509V3_EXT_nconf_nid(NULL, NULL, NID_netscape_comment, text);
     assert(comment && X509_add_ext(cert, comment, -1) == 1);
-    assert(X509_NAME_add_entry_by_NID(X509_get_issuer_name(cert), NID_commonName, MBSTRING_UTF8,
-                                      (const unsigned char *)KM_ENROLLMENT_ISSUER, -1, -1, 0) == 1);
     X509_EXTENSION_free(comment);
+
+    KM_CLEANUP(km_x509_name_freep) X509_NAME *issuer = km_x509_name_new("c", KM_ENROLLMENT_ISSUER);
+    assert(issuer && X509_set_issuer_name(cert, issuer) == 1);
 }
 
 static void add_certificate(void (*add)(const void *data, size_t len), const char *san)

@@ -245,13 +245,15 @@ static int make_certificate(unsigned char **der, unsigned char **info, int *ret_
 {
     EVP_PKEY *key = EVP_RSA_gen(2048);
     X509 *x509 = X509_new();
+    X509_NAME *name = X509_NAME_new();
     int len;
 
     X509_set_version(x509, 2);
     X509_gmtime_adj(X509_getm_notBefore(x509), 0);
     X509_gmtime_adj(X509_getm_notAfter(x509), 3600);
-    X509_NAME_add_entry_by_txt(X509_get_subject_name(x509), "CN", MBSTRING_ASC,
-                               (const unsigned char *)"loop", -1, -1, 0);
+    X509_NAME_add_entry_by_txt(name, "CN", MBSTRING_ASC, (const unsigned char *)"loop", -1, -1, 0);
+    X509_set_subject_name(x509, name);
+    X509_NAME_free(name);
     X509_set_pubkey(x509, key);
     assert_true(X509_sign(x509, key, EVP_sha256()) > 0);
     len = i2d_X509(x509, der);
