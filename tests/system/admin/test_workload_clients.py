@@ -7,6 +7,7 @@ import itertools
 import json
 import os
 import re
+import shutil
 import socket
 import ssl
 import subprocess
@@ -529,7 +530,7 @@ class Guide(ClusterTest):
         (self.directory / "ca.crt").write_text((self.cluster.directory / "pki/ca.crt").read_text())
 
     def shell(self, script, **variables):
-        variables["PATH"] = f"{BUILD}:{os.environ['PATH']}"
+        variables.setdefault("PATH", f"{BUILD}:{os.environ['PATH']}")
         command = ["bash", "-ec", script.replace("/dev/shm", str(self.directory))]
         return subprocess.check_output(command, cwd=self.directory, env=variables, text=True)
 
@@ -596,6 +597,15 @@ class Guide(ClusterTest):
         deploy.write_text('#!/bin/sh\ncat "$PASSWORD"; echo ", ${JWT:-no JWT}"')
         deploy.chmod(0o755)
 
-        output = self.shell(self.job(GITLAB)["deploy"]["script"], JWT=jwt)
+        # The job has only the programs of the image that it names.
+        programs = self.directory / "bin"
+        programs.mkdir()
+        script = (SOURCE / "contrib/build-images").read_text()
+        for name in re.search(r"(?ms)^UTILITIES=\((.*?)\)", script)[1].split():
+            (programs / name).symlink_to(shutil.which(name))
+
+        job = self.job(GITLAB)["deploy"]
+        self.assertRegex(job["image"], "/keymoot-tools$")
+        output = self.shell(job["script"], JWT=jwt, PATH=f"{BUILD}:{programs}")
         self.assertRegex(output, "^[0-9A-Za-z]{32}, no JWT")
         self.assertEqual(list(self.directory.rglob("client.key")), [])
