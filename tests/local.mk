@@ -66,6 +66,11 @@ EXTRA_DIST += tests/system/packages/run tests/module/imports tests/module/on-pla
 print-dist-files:
 	@printf '%s\n' $(patsubst $(srcdir)/%,%,$(DISTFILES))
 
+.PHONY: print-built-files
+print-built-files:
+	@printf '%s\n' $(PROGRAMS) $(LIBRARIES) $(LTLIBRARIES) $(check_PROGRAMS) $(CLEANFILES) \
+		$(DIST_ARCHIVES)
+
 # Builds everything that the tests run.
 .PHONY: test-programs
 test-programs: $(BUILT_SOURCES)

@@ -133,6 +133,33 @@ def test_the_tarball_has_every_file(run_suite):
     run_suite("tests/source/dist-files")
 
 
+def make(*arguments):
+    environment = os.environ | {"MAKEFLAGS": ""}
+    return subprocess.check_output(["make", "-sC", BUILD, *arguments], env=environment, text=True)
+
+
+@pytest.mark.checkout
+def test_git_ignores_what_is_built_and_nothing_else():
+    make("Makefile")  # its messages must not be taken for files
+    built = make("print-built-files").split()
+    ignored = subprocess.check_output(["git", "check-ignore", *built], cwd=SOURCE, text=True)
+    command = ["git", "ls-files", "--cached", "--ignored", "--exclude-from=.gitignore"]
+
+    assert "keymootd" in built
+    assert set(built) - set(ignored.split()) == set()
+    assert subprocess.check_output(command, cwd=SOURCE, text=True) == ""
+
+
+def test_the_installed_documents_have_their_samples(tmp_path):
+    make("install-data", f"DESTDIR={tmp_path}")
+    (documents,) = tmp_path.glob("**/doc/keymoot")
+    text = "".join(page.read_text() for page in documents.glob("docs/*/*.md"))
+    named = re.findall(r"/usr/share/doc/keymoot/([\w./-]*\w)", text)
+
+    subprocess.run([SOURCE / "docs/check-links", documents], check=True)
+    assert named and [path for path in named if not (documents / path).exists()] == []
+
+
 @pytest.mark.minutes
 @pytest.mark.parametrize("files", ["recent", "all"])
 def test_lint(run_suite, files):
