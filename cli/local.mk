@@ -246,12 +246,14 @@ cli_libkmcli_a_SOURCES = \
 	cli/review/repeat.c \
 	cli/review/review.h \
 	cli/setup/cluster_create.c \
+	cli/setup/cluster_create.h \
 	cli/setup/cluster_invite.c \
 	cli/setup/cluster_join.c \
 	cli/setup/context_commands.c \
 	cli/setup/enroll.c \
 	cli/setup/enroll_jwt.c \
 	cli/setup/enroll_jwt.h \
+	cli/setup/restore.c \
 	cli/setup/setup.c \
 	cli/setup/setup.h \
 	cli/setup/start.c \

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The help texts of the commands that keymoot-admin implements: cluster init, restore, backup
+ * The help texts of the commands that keymoot-admin implements: cluster init, backup
  * verify, recover and the HSM ceremonies. Their options are in common/config/offline.c. Main
  * thread.
  */
@@ -9,16 +9,13 @@
 
 #include "common/config/offline.h"
 #include "common/util/array.h"
-#include "common/util/try.h"
 
 #include <assert.h>
-#include <stdlib.h>
 #include <string.h>
 
 static enum cli_exit run_in_admin(const char *text, const char *example)
 {
     const struct cli_command *command = cli_invocation.command;
-    const size_t argc = (size_t)cli_invocation.argc;
 
     /* Help and completion also work on a machine without the server's programs. Both exit. */
     if (cli_invocation.complete || cli_asks_for_help()) {
@@ -29,17 +26,7 @@ static enum cli_exit run_in_admin(const char *text, const char *example)
         cli_parse(options, text, example);
     }
 
-    /* argv begins with the command's last word. */
-    KM_CLEANUP(km_freep) char **arguments = km_calloc(argc + 3, sizeof(*arguments));
-    size_t n = 0;
-
-    arguments[n++] = KM_ADMIN_PROGRAM;
-    if (command->name[0] != '\0')
-        arguments[n++] = (char *)command->group;
-    memcpy(arguments + n, cli_invocation.argv, argc * sizeof(*arguments));
-
-    cli_exec_admin(arguments);
-    return CLI_FAILED;
+    return cli_exec_admin();
 }
 
 enum cli_exit cli_cluster_init(void)
@@ -49,23 +36,6 @@ enum cli_exit cli_cluster_init(void)
         "themselves. Run it once on each server. The initial servers, all listed under [members] "
         "in server.conf, form a new cluster. Servers that are added later need --join.",
         "--server-config /etc/keymoot/server.conf");
-}
-
-enum cli_exit cli_restore(void)
-{
-    return run_in_admin(
-        "If only a master key's file is lost, or the HSM or TPM that encrypts it, run this on that "
-        "server with --master-key-only, which keeps all data.\n"
-        "Otherwise stop all servers. Run this on one of them with --alone, start keymootd, run "
-        "`keymoot cluster review`, and add "
-        "the others with `keymoot cluster invite` and `join`. Without --alone, [members] must list "
-        "the backup's members, and each of them must be restored.\n"
-        "Without --fingerprint, the command shows the backup's signer and date, and asks for "
-        "confirmation. It reads the shares from standard input, one per line, and tests every key "
-        "before it writes anything. It never replaces a server's data. Repeat it if it is "
-        "interrupted.",
-        "monday.kmb --alone --server-config /etc/keymoot/server.conf "
-        "--master-key /etc/keymoot/server/master.key");
 }
 
 enum cli_exit cli_backup_verify(void)

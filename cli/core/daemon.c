@@ -5,7 +5,9 @@
 #include "cli/core/daemon.h"
 
 #include "common/program/command/command.h"
+#include "common/program/values.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <libgen.h>
@@ -16,15 +18,26 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-void cli_exec_admin(char **arguments)
+enum cli_exit cli_exec_admin(void)
 {
+    const struct cli_command *command = cli_invocation.command;
+    const size_t argc = (size_t)cli_invocation.argc;
     const char *program = km_find_admin();
 
+    /* argv begins with the command's last word. */
+    KM_CLEANUP(km_freep) char **arguments = km_calloc(argc + 3, sizeof(*arguments));
+    size_t n = 0;
+
+    arguments[n++] = KM_ADMIN_PROGRAM;
+    if (command->name[0] != '\0')
+        arguments[n++] = (char *)command->group;
+    memcpy(arguments + n, cli_invocation.argv, argc * sizeof(*arguments));
     execvp(program, arguments);
 
     const char *reason = strerror(errno);
     cli_open_unparsed_result(arguments);
-    km_log(KM_LOG_ERROR, "cannot execute %s: %s" KM_REMEDY KM_NO_SERVER_REMEDY, program, reason);
+    return KM_LOG_FAILURE(CLI_FAILED, "cannot execute %s: %s" KM_REMEDY KM_NO_SERVER_REMEDY,
+                          program, reason);
 }
 
 /* server.conf names a library to load, so nobody else may have been able to put it there. */

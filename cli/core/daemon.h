@@ -6,6 +6,7 @@
 #pragma once
 
 #include "common/program/process.h"
+#include "common/program/status.h"
 #include "common/wire/tls_key.h"
 #include "common/seal/storage_key.h"
 
@@ -16,8 +17,9 @@
      .help = "this server's server.conf (default: " KM_SERVICE_CONFIG ")"}
 /* clang-format on */
 
-/* Executes keymoot-admin with the NULL-terminated `arguments`. Returns only to log a failure. */
-void cli_exec_admin(char **arguments);
+/* Executes keymoot-admin with this command's words and arguments. Returns only after logging a
+ * failure. */
+enum cli_exit cli_exec_admin(void);
 
 /* Lets this process use key files that are encrypted under the HSM of the server.conf
  * `config`. If that is NULL, it is the one above the directory of `key_path`, as `cluster create`

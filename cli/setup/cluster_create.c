@@ -3,9 +3,10 @@
  * keymoot cluster create: founds a cluster of one server, with its CA, its master key and the
  * administrators' files. Each step keeps what an interrupted run has written. Main thread.
  */
+#include "cli/setup/cluster_create.h"
+
 #include "cli/pki/admin_key.h"
 #include "cli/pki/invitation.h"
-#include "cli/setup/setup.h"
 
 #include "common/program/client/context.h"
 #include "common/util/array.h"
@@ -69,8 +70,12 @@ static enum km_err create_administrator(const struct setup *setup, const struct 
     KM_TRY(pki_paths_init(&names, NULL, role, error));
     KM_TRY(pki_paths_init(&paths, setup_path(setup, "admin").text, role, error));
 
+    bool has_pair = km_file_exists(paths.cert) && km_file_exists(paths.key);
+    if (setup->is_restore && !has_pair && strcmp(role, "operator") != 0)
+        return KM_OK;
+
     /* A copy of admin/ from a lost server can have a key that only its hardware decrypted. */
-    if (!km_file_exists(paths.cert) || km_tls_key_protection(paths.key, NULL) != KM_PROTECTION_NONE)
+    if (!has_pair || km_tls_key_protection(paths.key, NULL) != KM_PROTECTION_NONE)
         KM_TRY(issue(ca, role, &paths, error));
 
     const struct client_settings settings = {
@@ -88,8 +93,7 @@ static enum km_err create_administrator(const struct setup *setup, const struct 
     return pki_write_text(setup_path(setup, conf).text, client_settings_format(&settings), error);
 }
 
-/* The key stays in memory until setup_finish can encrypt it. */
-static enum cli_exit certify_server(struct setup *setup, const struct km_issuer *ca, BIO *ca_text)
+enum cli_exit founder_certify_server(struct setup *setup, const struct km_issuer *ca)
 {
     struct km_error error = {0};
     KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
@@ -99,6 +103,7 @@ static enum cli_exit certify_server(struct setup *setup, const struct km_issuer 
         pki_certify(ca, ca->cluster, "server", setup->self->name, key, &cert, &error) != KM_OK)
         return cli_fail(CLI_FAILED, &error);
 
+    KM_CLEANUP(km_bio_freep) BIO *ca_text = identity_certificate_pem(ca->cert);
     KM_CLEANUP(km_bio_freep) BIO *key_text = identity_key_pem(key);
     KM_CLEANUP(km_bio_freep) BIO *cert_text = identity_certificate_pem(cert);
     ProtobufCBinaryData pem = identity_bio_bytes(key_text);
@@ -108,30 +113,42 @@ static enum cli_exit certify_server(struct setup *setup, const struct km_issuer 
                                     identity_bio_bytes(cert_text));
 }
 
-static enum cli_exit create_credentials(struct setup *setup)
+enum cli_exit founder_open_ca(const struct setup *setup, struct km_issuer *ret)
 {
-    KM_CLEANUP(km_issuer_fini) struct km_issuer ca = {0};
     struct km_error error = {0};
 
-    enum km_err err = open_ca(setup, &ca, &error);
+    enum km_err err = open_ca(setup, ret, &error);
     if (err)
         return cli_fail(err == KM_ERR_EXISTS ? CLI_CONFLICT : CLI_FAILED, &error);
 
-    KM_CLEANUP(km_bio_freep) BIO *ca_text = identity_certificate_pem(ca.cert);
-    KM_TRY(setup_write_file(setup, "admin/ca.crt", identity_bio_bytes(ca_text)));
-
-    for (size_t i = 0; i < KM_COUNT(roles); i++)
-        if (create_administrator(setup, &ca, roles[i], &error) != KM_OK)
-            return cli_fail(CLI_FAILED, &error);
-
-    return certify_server(setup, &ca, ca_text);
+    KM_CLEANUP(km_bio_freep) BIO *ca_text = identity_certificate_pem(ret->cert);
+    return setup_write_file(setup, "admin/ca.crt", identity_bio_bytes(ca_text));
 }
 
-/* Marks the run as unfinished. Only a marked run may continue with existing credentials. */
-static enum cli_exit mark_unfinished(const struct setup *setup)
+enum cli_exit founder_create_administrators(const struct setup *setup, const struct km_issuer *ca)
 {
-    static const char *const credentials[] = {"server/server.key", "server/server.crt",
-                                              "server/ca.crt", "admin/operator.conf"};
+    struct km_error error = {0};
+
+    for (size_t i = 0; i < KM_COUNT(roles); i++)
+        if (create_administrator(setup, ca, roles[i], &error) != KM_OK)
+            return cli_fail(CLI_FAILED, &error);
+    return CLI_OK;
+}
+
+static enum cli_exit create_credentials(struct setup *setup)
+{
+    KM_CLEANUP(km_issuer_fini) struct km_issuer ca = {0};
+
+    KM_TRY(founder_open_ca(setup, &ca));
+    KM_TRY(founder_create_administrators(setup, &ca));
+    return founder_certify_server(setup, &ca);
+}
+
+enum cli_exit founder_mark_unfinished(const struct setup *setup)
+{
+    /* A restore begins with the old cluster's admin/. */
+    const char *const credentials[] = {"server/server.key", "server/server.crt", "server/ca.crt",
+                                       setup->is_restore ? NULL : "admin/operator.conf"};
     struct km_error error = {0};
 
     if (setup_has_file(setup, SETUP_PENDING_CLAIM))
@@ -141,7 +158,7 @@ static enum cli_exit mark_unfinished(const struct setup *setup)
     if (setup_has_file(setup, SETUP_PENDING_CONF))
         return CLI_OK;
 
-    for (size_t i = 0; i < KM_COUNT(credentials); i++)
+    for (size_t i = 0; i < KM_COUNT(credentials) && credentials[i]; i++)
         if (setup_has_file(setup, credentials[i]))
             return setup_refuse_server(setup_path(setup, credentials[i]).text,
                                        "shows that a server was set up here");
@@ -167,13 +184,13 @@ static enum cli_exit create_files(struct setup *setup)
         admin_key_require_passphrase(setup->dir, &error) != KM_OK)
         return cli_fail(CLI_USAGE, &error);
 
-    KM_TRY(mark_unfinished(setup));
+    KM_TRY(founder_mark_unfinished(setup));
     KM_TRY(create_credentials(setup));
     return setup_finish(setup, NULL /* members */, 0);
 }
 
 /* The hardware could not encrypt the operator's key before the server had its master key. */
-static enum cli_exit protect_administrators(const struct setup *setup)
+enum cli_exit founder_protect_administrators(const struct setup *setup)
 {
     struct setup_path path = setup_path(setup, "server.conf");
     KM_CLEANUP(km_server_conf_fini) struct km_server_conf conf = {0};
@@ -184,7 +201,7 @@ static enum cli_exit protect_administrators(const struct setup *setup)
     return CLI_OK;
 }
 
-static void add_contexts(const struct setup *setup)
+void founder_add_contexts(const struct setup *setup)
 {
     for (size_t i = 0; i < KM_COUNT(roles); i++) {
         char name[32];
@@ -240,7 +257,7 @@ static enum cli_exit create(struct setup *setup)
 
     if (!setup->has_conf)
         KM_TRY(create_files(setup));
-    KM_TRY(protect_administrators(setup));
+    KM_TRY(founder_protect_administrators(setup));
     KM_TRY(setup_start(setup, &is_started));
     if (is_started && km_file_exists(config.text))
         KM_TRY(setup_await_serving(setup, config.text, &n_members));
@@ -248,7 +265,7 @@ static enum cli_exit create(struct setup *setup)
     km_result_set("started=%d", is_started);
     if (n_members > 0)
         printf("Server %s serves at %s.\n", setup->self->name, setup->self->address);
-    add_contexts(setup);
+    founder_add_contexts(setup);
     print_advice(setup);
     return CLI_OK;
 }

@@ -266,7 +266,8 @@ static enum cli_exit check_existing_protection(const struct setup *setup, const 
     struct km_storage_key storage;
     char path[PATH_MAX];
 
-    if (!setup->options.protection)
+    if (!setup->options.protection ||
+        (setup->is_restore && !setup_has_file(setup, "server/master.key")))
         return CLI_OK;
     if (!km_source_path(source, path) || km_master_key_file_storage(path, &storage, NULL) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED,
@@ -594,7 +595,11 @@ static enum km_err store_tls_key(struct setup *setup, const char *master_key_pat
 {
     struct km_storage_key storage;
 
-    KM_TRY(km_master_key_file_storage(master_key_path, &storage, error));
+    if (setup->is_restore)
+        KM_TRY(km_storage_key_new(setup->protection, &storage, error));
+    else
+        KM_TRY(km_master_key_file_storage(master_key_path, &storage, error));
+
     KM_TRY(km_storage_seal(&storage, &setup->tls_key, error));
     return write_secret(setup, "server/server.key", &setup->tls_key, error);
 }
@@ -605,14 +610,23 @@ static enum cli_exit advise_repetition(const struct km_error *error)
                           KM_ERROR_TEXT(error));
 }
 
+enum cli_exit setup_store_master_key(const struct setup *setup)
+{
+    struct km_error error = {0};
+
+    if (store_master_key(setup, setup_path(setup, "server/master.key").text, &error) != KM_OK)
+        return advise_repetition(&error);
+    return CLI_OK;
+}
+
 enum cli_exit setup_store_keys(struct setup *setup)
 {
     struct setup_path path = setup_path(setup, "server/master.key");
     struct km_error error = {0};
 
-    if (store_master_key(setup, path.text, &error) || store_tls_key(setup, path.text, &error))
-        return advise_repetition(&error);
-    return CLI_OK;
+    if (!setup->is_restore)
+        KM_TRY(setup_store_master_key(setup));
+    return store_tls_key(setup, path.text, &error) ? advise_repetition(&error) : CLI_OK;
 }
 
 enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, size_t n_members)
@@ -633,12 +647,15 @@ enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, siz
         return advise_repetition(&error);
     KM_TRY(setup_store_keys(setup));
 
-    if (!km_program_run(init)) {
+    if (!setup->is_restore && !km_program_run(init)) {
         km_error_set(&error, "cannot create the data directory %s", setup->data_dir);
         return advise_repetition(&error);
     }
     if (km_file_rename(pending.text, setup_path(setup, "server.conf").text, &error) != KM_OK)
         return advise_repetition(&error);
+
+    if (setup->is_restore) /* it reports the data and the master key itself */
+        return CLI_OK;
 
     printf("Set up server %s (%" PRIu64 ") of cluster %s.\n"
            "  configuration: %s\n"

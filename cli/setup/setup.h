@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Sets up a server on this machine, for `cluster create` and `cluster join`. server.conf is written
- * last, so a machine that has it is set up, and its keys and data are kept. Functions that
+ * Sets up a server on this machine, for `cluster create`, `join` and `restore`. server.conf is
+ * written last, so a machine that has it is set up, and its keys and data are kept. Functions that
  * return enum cli_exit log the reason for a failure. Main thread only.
  */
 #pragma once
@@ -102,7 +102,8 @@ struct setup {
     struct setup_options options;
     const char *cluster;
     Kmw__Server *self;
-    bool has_conf; /* server.conf existed at the start */
+    bool has_conf;   /* server.conf existed at the start */
+    bool is_restore; /* the master key and the data come after server.conf; set before setup_open */
     char dir[PATH_MAX];
     char data_dir[PATH_MAX];
     char listen_address[SETUP_ADDRESS_SIZE];
@@ -168,6 +169,9 @@ enum cli_exit setup_store_certificates(const struct setup *setup, ProtobufCBinar
 /* Writes server/master.key unless it exists, and server/server.key in place of any existing one.
  * Both are encrypted as the options say before they reach the disk. */
 enum cli_exit setup_store_keys(struct setup *setup);
+
+/* For a restore: writes setup->master_key as above. */
+enum cli_exit setup_store_master_key(const struct setup *setup);
 
 /* Once the certificates are in server/, creates the key files, the data directory and
  * server.conf. With `members`, the server joins them; if `n_members` is 0, it founds the cluster.

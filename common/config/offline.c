@@ -63,7 +63,8 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
           .help = "prepare to join a running cluster with `keymoot cluster add`"}},
         {FOR(RESTORE),
          {"master-key", KM_OPT_TEXT, &opt->master_key, "FILE",
-          .help = "master key file; written from the backup if it does not exist"}},
+          .help = "master key file; with --server-config, written from the backup if it does "
+                  "not exist"}},
         {FOR(RESTORE),
          {"master-key-only", KM_OPT_FLAG, &opt->master_key_only, NULL,
           .help = "write only the master key, and keep the server's data"}},
@@ -73,6 +74,7 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
         {FOR(RESTORE),
          {"alone", KM_OPT_FLAG, &opt->alone, NULL,
           .help = "make this server the only member; use it on one server only"}},
+        {FOR(RESTORE), {"new-machine", KM_OPT_FLAG, &opt->new_machine, .help = NULL}},
         {FOR(RESTORE),
          {"ignore-running", KM_OPT_FLAG, &opt->ignore_running, NULL,
           .help = "proceed although an old server is running and cannot be stopped"}},

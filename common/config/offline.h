@@ -45,6 +45,7 @@ struct km_offline_options {
     const char *protection;
     bool master_key_only;
     bool alone;
+    bool new_machine; /* keymoot has set it up, and takes the further steps */
     bool ignore_running;
     bool allow_unusable_keys;
     bool header_only;

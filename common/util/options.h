@@ -53,8 +53,8 @@ enum km_err km_options_parse(const struct km_option *options, int argc, char **a
 /* Returns the row that `argument` ("--name", "--name=value", or "-o" for --out) names, or NULL. */
 const struct km_option *km_options_find(const struct km_option *options, const char *argument);
 
-/* True if `word` is one of the arguments after argv[0] and before any "--". `argv` ends with NULL.
- * It is for what must work even if the command line is invalid. */
+/* True if `word` is one of the arguments after argv[0] and before any "--", with or without
+ * "=VALUE". `argv` ends with NULL. It is for what must work even if the command line is invalid. */
 bool km_arguments_have(char *const *argv, const char *word);
 
 /* Returns the row that takes the operand, or NULL. */

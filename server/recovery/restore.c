@@ -42,9 +42,9 @@ static void print_result(struct km_restore_job *job, bool is_repeat)
                "some HSM keys were not checked; they work only on servers whose HSM has them");
     km_restore_print_protection(job);
 
-    km_print(stdout, "%s: %s as server %u (%s) in a cluster of %zu; start keymootd\n",
-             conf->data_dir, is_repeat ? "already restored from this backup" : "restored", conf->id,
-             conf->name, job->n_members);
+    km_print(stdout, "%s: %s as server %u (%s) in a cluster of %zu%s\n", conf->data_dir,
+             is_repeat ? "already restored from this backup" : "restored", conf->id, conf->name,
+             job->n_members, job->options->new_machine ? "" : "; start keymootd");
     km_result_set("data_dir=%s server=%s id=%u members=%zu changed=%d", conf->data_dir, conf->name,
                   conf->id, job->n_members, !is_repeat);
     if (job->options->alone)

@@ -14,6 +14,7 @@
 #include "common/wire/message.h"
 #include "common/seal/secret_source.h"
 #include "common/config/service_user.h"
+#include "server/backend/hsm.h"
 #include "server/raft/member.h"
 #include "server/recovery/signer.h"
 #include "server/store/store_review.h"
@@ -225,6 +226,17 @@ static enum km_err find_master_key(struct km_restore_job *job)
     return KM_OK;
 }
 
+/* True if keymoot should ask a spare HSM for the key sets. In native mode, the vendor copies them.
+ */
+static bool awaits_key_sets(const struct km_restore_job *job)
+{
+    struct km_hsm_status status;
+
+    km_hsm_status(job->hsm, &status);
+    return job->options->new_machine && !job->options->allow_unusable_keys && status.sets.n == 0 &&
+           job->conf->hsm.conf.quirks.mode != KM_HSM_NATIVE;
+}
+
 static enum km_err find_key_sets(struct km_restore_job *job)
 {
     const struct km_server_conf *conf = job->conf;
@@ -238,10 +250,14 @@ static enum km_err find_key_sets(struct km_restore_job *job)
     if (conf && km_conf_hsm_holds_keys(&conf->hsm))
         err = km_key_check_open_hsm(conf, job->options->master_key, &job->hsm);
     else if (job->options->header_only || (job->is_restore && job->n_members == 1))
-        err = KM_LOG_FAILURE(KM_ERR_CONF,
-                             "the backup has HSM keys" KM_REMEDY
-                             "give a server.conf with an [hsm] section in native or wrap mode");
+        err =
+            KM_LOG_FAILURE(KM_ERR_CONF, "the backup has HSM keys" KM_REMEDY "%s",
+                           job->options->new_machine
+                               ? "move server.conf and server/ aside, and add the --hsm- options"
+                               : "give a server.conf with an [hsm] section in native or wrap mode");
 
+    if (job->hsm && awaits_key_sets(job))
+        return KM_ERR_PENDING;
     if (job->hsm)
         err = km_key_check_sets(job->hsm, job->backup.header);
     if (err && !job->options->allow_unusable_keys)

@@ -24,6 +24,10 @@ HSM_UPKEEP = "guides/hsm-upkeep.md"
 REPLACE = "guides/replace-a-server.md"
 REPORT = "guides/audit-log.md#report-to-an-auditor"
 RESTORE = "guides/restore.md"
+HSM_OPTIONS = (
+    "--hsm-preset softhsm --hsm-library /usr/lib/softhsm/libsofthsm2.so --hsm-token keymoot "
+    "--hsm-pin-file {} --hsm-env SOFTHSM2_CONF=/etc/keymoot/softhsm2.conf"
+)
 
 ADMIN = "/etc/keymoot/admin"
 OPERATOR = f"{ADMIN}/operator.conf"
@@ -109,9 +113,13 @@ class Site:
 
     # --- the first day ---
 
-    def follow_guide(self, guide):
+    def follow_guide(self, guide, until=None):
+        """Stops before the command that begins with `until`."""
         fingerprints = {}
         for names, command in guide_steps(guide):
+            if until and command.startswith(until):
+                return
+
             for name in names:
                 if variable := re.fullmatch(r"export (\w+)=(\S+)\n", command):
                     self.machines[name].variables[variable[1]] = variable[2]
@@ -345,24 +353,27 @@ class Site:
 
         # A backup has no audit records. On a real site, this has run within the last minute.
         self.export_audit_log()
+        files = "/var/lib/keymoot/* /etc/keymoot/server{,.conf}"
         for server in self.servers:
             server.follow(RESTORE, "systemctl stop keymootd")
+        for server in self.servers:
+            server.follow(RESTORE, f'mv {files} "$(mktemp -d /var/lib/keymoot.old.XXXX)"')
 
-        aside = '"$(mktemp -d /var/lib/keymoot.old.XXXX)"'
-        self.a.follow(RESTORE, f"mv /var/lib/keymoot/* {aside}")
-        command = "keymoot restore {} --alone --server-config {} --master-key {} --fingerprint {}"
-        master_key = "/etc/keymoot/server/master.key"
-        self.a.follow(RESTORE, command, path, SERVER, master_key, fingerprint, stdin=shares)
-        self.a.follow(RESTORE, "systemctl start keymootd")
+        command = (
+            "keymoot restore {} --fingerprint {} --server a --zone a --host {} --metrics {}:7002 "
+            + HSM_OPTIONS
+        )
+        address, pin_file = self.addresses["a"], "/var/lib/keymoot.old.*/server/hsm.pin"
+        self.a.shell(f"scp -rp safe:pki {ADMIN}")
+        self.a.follow(RESTORE, command, path, fingerprint, address, address, pin_file, stdin=shares)
+        self.a.shell(f"rm -r {ADMIN}/pki")
         self.auditor.shell("scp audit.jsonl a:")
         review = "keymoot cluster review --audit audit.jsonl --yes"
         self.a.follow(RESTORE, review, options="--administrators-only")
         self.a.follow(RESTORE, "keymoot cluster review", options="--yes")
 
         for server in self.servers[1:]:
-            files = f"/var/lib/keymoot/* /etc/keymoot/server {SERVER}"
-            server.follow(RESTORE, f"mv {files} {aside}")
-            self.join(server, self.a, "/var/lib/keymoot.old.*/server/hsm.pin")
+            self.join(server, self.a, pin_file)
         self.wait_until_serving()
         assert self.status()["history"] != history
         self.take_backup()
@@ -406,15 +417,19 @@ class Site:
         name, address = server.name, self.addresses[server.name]
         command = (
             "keymoot cluster invite {} --zone {} --host {} --out - | "
-            "ssh {} keymoot cluster join - --metrics {}:7002 --hsm-preset softhsm "
-            "--hsm-library /usr/lib/softhsm/libsofthsm2.so --hsm-token keymoot "
-            "--hsm-pin-file {} --hsm-env SOFTHSM2_CONF=/etc/keymoot/softhsm2.conf"
+            "ssh {} keymoot cluster join - --metrics {}:7002 " + HSM_OPTIONS
         )
         pin_file = server.shell(f"ls {pin_file}").strip()
 
         inviter.shell(f"scp -rp safe:pki {ADMIN}")
         self.with_approval(inviter, REPLACE, command, name, name, address, name, address, pin_file)
         inviter.shell(f"rm -r {ADMIN}/pki")
+
+    def prepare_hsm(self, machine):
+        for _, command in guide_steps(HSMS):
+            if SERVER in command:
+                break
+            machine.follow(HSMS, command)
 
     def replace_server(self, name):
         """The new server has the same name, but another machine, address and HSM."""
@@ -430,10 +445,7 @@ class Site:
 
         new = self.machines.boot(name)
         self.addresses[name] = next(self._free_addresses)
-        for _, command in guide_steps(HSMS):
-            if SERVER in command:
-                break
-            new.follow(HSMS, command)
+        self.prepare_hsm(new)
         self.join(new, inviter, "/etc/keymoot/server/hsm.pin")
         self.pass_key_sets(inviter, new)
 

@@ -7,7 +7,7 @@ import unittest
 import pytest
 
 from fixture import wait_until
-from fixture.guide import Result, host_steps
+from fixture.guide import FINGERPRINT, Result, host_steps
 from fixture.kms import SOCKET, snippet, with_kms
 
 from .machines import page
@@ -128,6 +128,42 @@ class Guides(unittest.TestCase):
         self.assertTrue(is_authentic(reader, "new.txt", "new-ca.crt"))
         self.assertFalse(is_authentic(reader, "old.txt", "new-ca.crt"))
 
+    def restore_with_a_new_hsm(self):
+        """Loses all servers and their HSMs. Only a spare HSM, a backup and admin/ remain."""
+        site, guide = self.site, "guides/restore.md#restore-with-hsms"
+        variables = site.a.variables
+        spare = site.machines.boot("spare")
+        site.prepare_hsm(spare)
+        site.follow_guide("guides/hsm-upkeep.md#keep-a-spare-hsm", until="keymoot hsm confirm")
+        spare.shell(f"scp -rp a:{ADMIN} .")
+        variables["fingerprint"] = site.fingerprint_of(f"$(ls {BACKUPS}/*.kmb | tail -n 1)")
+
+        shares = ""
+        for name in ("alice", "bob"):
+            share = ("keymoot backup share monday.kmb --key-file {}.key --ca ca.crt", name)
+            site.machines[name].shell("scp spare:newest.kmb monday.kmb")
+            shares += site.machines[name].follow(RESTORE_KEY, *share).stdout
+
+        for server in site.servers:
+            server.shell("systemctl stop keymootd")
+        new = site.machines.boot("a")
+        new.variables |= variables
+        new.shell("scp spare:newest.kmb monday.kmb && scp -rp spare:admin /etc/keymoot/")
+        site.prepare_hsm(new)
+
+        typed = ""
+        for step in host_steps(guide):
+            stdin = typed if "hsm sponsor" in step.command else shares
+            machine = site.machines[step.hosts[0]]
+            done = machine.follow(guide, step.command, stdin=stdin, check=False)
+            output = done.stdout + done.stderr
+            self.assertTrue(Result(done.returncode, output).matches(step.output), output)
+            if fingerprint := FINGERPRINT.search(output):
+                typed = fingerprint[0]
+
+        new.follow(RESTORE_CLUSTER, "keymoot cluster review", options="--yes")
+        wait_until(lambda: "'hsm': 'up'" in str(site.status()), "the new HSM works")
+
     def test_the_commands_work_as_shown(self):
         self.site = site = Site(self)
         self.shares = ""
@@ -154,7 +190,7 @@ class Guides(unittest.TestCase):
         self.check_that_the_key_signs()
 
         self.follow("guides/restore.md#recover-from-one-server")
-        self.follow(RESTORE_CLUSTER, start="mv /var/lib/keymoot/* /etc/keymoot/server")
+        self.follow(RESTORE_CLUSTER, start="keymoot cluster invite b")
         self.check_that_the_key_signs()
 
         self.follow("guides/rotate-master-key.md")
@@ -207,3 +243,7 @@ class Guides(unittest.TestCase):
         self.assertEqual([s["address"] for s in site.status()["servers"]], NEW_ADDRESSES)
         web.follow("guides/deploy.md", "keymoot key csr {} --subject /CN=first", "new")
         site.take_backup()
+
+        self.restore_with_a_new_hsm()
+        web.shell("sed -i 's/2\\.21:/2.1:/' /etc/keymoot/client.conf")
+        web.follow("guides/deploy.md", "keymoot key csr {} --subject /CN=first", "new")
