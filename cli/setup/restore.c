@@ -95,12 +95,20 @@ static enum cli_exit run_admin(struct job *job, struct arguments arguments, cons
     return status;
 }
 
+/* Writes a request and returns CLI_PENDING if the backup needs key sets, and the HSM has none. */
 static enum cli_exit request_key_sets(struct job *job)
 {
+    const struct arguments arguments = {{KM_ADMIN_PROGRAM, "hsm", "join", "--new-machine"}, 4};
+    uint32_t numbers[KM_KEYSETS_MAX];
     struct km_error error = {0};
 
-    puts("The backup has HSM keys, and this HSM has no key set yet.");
-    KM_TRY(run_admin(job, (struct arguments){{KM_ADMIN_PROGRAM, "hsm", "join"}, 3}, NULL));
+    if (!job->setup.needs_key_set || job->options.allow_unusable_keys ||
+        km_backup_needed_sets(job->backup.header, numbers) == 0)
+        return CLI_OK;
+
+    enum cli_exit code = run_admin(job, arguments, NULL);
+    if (code != CLI_PENDING)
+        return code;
 
     km_error_set(&error, "the restore is pending until the HSM has the key set" KM_REMEDY
                          "take these two steps with the spare HSM, and repeat this command");
@@ -121,8 +129,7 @@ static enum cli_exit restore_data(struct job *job)
     add_flag(&arguments, "--allow-unusable-keys", options->allow_unusable_keys);
     add_flag(&arguments, "--yes", options->confirm.yes);
 
-    enum cli_exit code = run_admin(job, arguments, options->from);
-    return code == CLI_PENDING ? request_key_sets(job) : code;
+    return run_admin(job, arguments, options->from);
 }
 
 /* --- the machine --- */
@@ -179,6 +186,7 @@ static enum cli_exit restore_on_new_machine(struct job *job)
 
     KM_TRY(setup_open(setup, job->backup.header->cluster, &server));
     KM_TRY(set_up_machine(job));
+    KM_TRY(request_key_sets(job));
     KM_TRY(restore_data(job));
     KM_TRY(founder_create_administrators(setup, &job->ca));
     KM_TRY(founder_protect_administrators(setup));

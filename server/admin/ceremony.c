@@ -33,6 +33,8 @@
 #include <sys/file.h>
 #include <unistd.h>
 
+enum { EXIT_PENDING = 13 }; /* as in common/program/status.h */
+
 struct work {
     const struct km_offline_options *options;
     struct km_server_conf conf;
@@ -182,12 +184,26 @@ static int request(struct work *w)
     return EXIT_SUCCESS;
 }
 
+/* For a restore on a new machine. In native mode, the vendor copies the key sets. */
+static int request_if_empty(struct work *w)
+{
+    struct km_keyset_list held;
+
+    if (km_hsm_list_keysets(&w->conf.hsm.conf, &held, &w->error))
+        return failed_with(&w->error);
+    if (held.n > 0 || w->conf.hsm.conf.quirks.mode == KM_HSM_NATIVE)
+        return EXIT_SUCCESS;
+
+    puts("The backup has HSM keys, and this HSM has no key set yet.");
+    return request(w) == EXIT_SUCCESS ? EXIT_PENDING : EXIT_FAILURE;
+}
+
 static int join(struct work *w)
 {
     unsigned sets = 0;
 
     if (!w->options->in)
-        return request(w);
+        return w->options->new_machine ? request_if_empty(w) : request(w);
 
     read_cluster(w);
     if (km_hsm_join(&w->conf.hsm.conf, &w->credentials, &w->files.in, &w->cluster.listed,

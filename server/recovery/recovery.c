@@ -15,7 +15,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { EXIT_CONF = 5, EXIT_PENDING = 13 }; /* as in common/program/status.h */
+enum { EXIT_CONF = 5 }; /* as in common/program/status.h */
 
 static enum km_err run(const struct km_server_conf *conf, const struct km_offline_options *options)
 {
@@ -55,7 +55,5 @@ int km_recovery_run(const struct km_offline_options *options)
 
     if (err == KM_ERR_ARG)
         return KM_EXIT_USAGE;
-    if (err == KM_ERR_PENDING)
-        return EXIT_PENDING;
     return err ? EXIT_FAILURE : EXIT_SUCCESS;
 }

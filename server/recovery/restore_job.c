@@ -14,7 +14,6 @@
 #include "common/wire/message.h"
 #include "common/seal/secret_source.h"
 #include "common/config/service_user.h"
-#include "server/backend/hsm.h"
 #include "server/raft/member.h"
 #include "server/recovery/signer.h"
 #include "server/store/store_review.h"
@@ -226,17 +225,6 @@ static enum km_err find_master_key(struct km_restore_job *job)
     return KM_OK;
 }
 
-/* True if keymoot should ask a spare HSM for the key sets. In native mode, the vendor copies them.
- */
-static bool awaits_key_sets(const struct km_restore_job *job)
-{
-    struct km_hsm_status status;
-
-    km_hsm_status(job->hsm, &status);
-    return job->options->new_machine && !job->options->allow_unusable_keys && status.sets.n == 0 &&
-           job->conf->hsm.conf.quirks.mode != KM_HSM_NATIVE;
-}
-
 static enum km_err find_key_sets(struct km_restore_job *job)
 {
     const struct km_server_conf *conf = job->conf;
@@ -256,8 +244,6 @@ static enum km_err find_key_sets(struct km_restore_job *job)
                                ? "move server.conf and server/ aside, and add the --hsm- options"
                                : "give a server.conf with an [hsm] section in native or wrap mode");
 
-    if (job->hsm && awaits_key_sets(job))
-        return KM_ERR_PENDING;
     if (job->hsm)
         err = km_key_check_sets(job->hsm, job->backup.header);
     if (err && !job->options->allow_unusable_keys)

@@ -126,6 +126,7 @@ class DisasterRecovery(Disaster):
 
         old_b.rename(self.b.directory)
         self.b.start()
+        wait_until(lambda: self.b.log().count(" listens at ") == 2, "b has started again")
         refusal = json.loads(self.try_set_up("--json").stdout)["error"]
         self.assertIn("would create a second cluster", refusal["message"])
         self.b.stop()
