@@ -33,6 +33,8 @@ static void load(void)
     functions.b64_enc = checked(dlsym(library, "jose_b64_enc"));
     functions.jws_ver = checked(dlsym(library, "jose_jws_ver"));
     functions.jwk_to_key = checked(dlsym(library, "jose_openssl_jwk_to_EVP_PKEY"));
+    functions.key_bits = checked(dlsym(library, "EVP_PKEY_get_bits"));
+    functions.key_free = checked(dlsym(library, "EVP_PKEY_free"));
 }
 
 enum km_err km_libjose_load(struct km_error *error)

@@ -16,6 +16,10 @@ struct km_libjose {
     typeof(jose_b64_enc) *b64_enc;
     typeof(jose_jws_ver) *jws_ver;
     typeof(jose_openssl_jwk_to_EVP_PKEY) *jwk_to_key;
+
+    /* For that key. They are from libjose's OpenSSL, which may be another version than ours. */
+    typeof(EVP_PKEY_get_bits) *key_bits;
+    typeof(EVP_PKEY_free) *key_free;
 };
 
 /* Loads the library. The first call must precede a sandbox that forbids that, and later calls

@@ -102,10 +102,11 @@ static const struct algorithm *find_algorithm(const struct km_node *jwk)
 /* Returns 0 if a number is malformed or a point is not on its curve. */
 static int count_bits(const json_t *jwk)
 {
-    EVP_PKEY *key = km_libjose_get()->jwk_to_key(NULL, jwk);
-    int bits = key ? EVP_PKEY_get_bits(key) : 0;
+    const struct km_libjose *libjose = km_libjose_get();
+    EVP_PKEY *key = libjose->jwk_to_key(NULL, jwk);
+    int bits = key ? libjose->key_bits(key) : 0;
 
-    EVP_PKEY_free(key);
+    libjose->key_free(key);
     ERR_clear_error();
     return bits;
 }
