@@ -33,6 +33,8 @@
 #include <sys/param.h>
 #include <sys/statvfs.h>
 
+#define LOOP_STALL_MS 5000 /* without a turn of the event loop, until /live fails */
+
 #define EXPIRIES_MAX 32 /* identities that are named: so many valid ones, and so many expired */
 
 /* Each named approval is a new series and a notification, so applications get only a few. */
@@ -574,8 +576,21 @@ static enum km_http_status write_health(void *arg, const struct km_http_caller *
     return status;
 }
 
+/* A supervisor restarts the server if this fails. That would not bring back a quorum or an HSM, and
+ * would end the leases of all servers at once, so neither counts here. */
+static enum km_http_status write_live(void *arg, const struct km_http_caller *caller, FILE *out)
+{
+    const struct km_metrics *metrics = arg;
+    bool is_live = km_now_ms() - metrics->loop_turn_ms < LOOP_STALL_MS;
+
+    (void)caller;
+    fputs(is_live ? "ok\n" : "the event loop has stalled\n", out);
+    return is_live ? KM_HTTP_OK : KM_HTTP_UNAVAILABLE;
+}
+
 const struct km_http_page km_metrics_pages[] = {
     {"/metrics", "text/plain; version=0.0.4; charset=utf-8", write_metrics},
     {"/health", "text/plain; charset=utf-8", write_health},
+    {"/live", "text/plain; charset=utf-8", write_live},
     {0},
 };

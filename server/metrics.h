@@ -21,6 +21,7 @@ struct km_metrics {
     struct km_audit *audit;
     const struct km_client_listener *_Atomic listener; /* NULL until it is open */
     uint64_t start_ms;                                 /* km_utc_ms */
+    _Atomic int64_t loop_turn_ms; /* km_now_ms; the event loop sets it every second */
 };
 
 /* Adds the metrics of the server's state to `samples`; `metrics` is a struct km_metrics. The time
@@ -28,5 +29,6 @@ struct km_metrics {
 void km_metrics_collect(void *metrics, struct km_samples *samples);
 
 /* The pages, which take a struct km_metrics as `arg`. /metrics uses the Prometheus text format,
- * version 0.0.4. /health reports whether applications are served, and on loopback also why not. */
+ * version 0.0.4. /health reports whether applications are served, and on loopback also why not.
+ * /live reports only whether the event loop runs. */
 extern const struct km_http_page km_metrics_pages[];

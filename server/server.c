@@ -224,7 +224,10 @@ enum km_err km_server_separate(const struct km_server_conf *conf, bool is_sandbo
 
 static void on_reload_timer(uv_timer_t *timer)
 {
-    km_server_reload_certificates(timer->data);
+    struct km_server *server = timer->data;
+
+    server->metrics.loop_turn_ms = km_now_ms();
+    km_server_reload_certificates(server);
 }
 
 /* Takes ownership of `builtin`. */
@@ -410,6 +413,7 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .backend = server->backend,
         .audit = server->audit,
         .start_ms = km_utc_ms(),
+        .loop_turn_ms = km_now_ms(),
     };
 
     km_service_set_certificates(server->service, server->server_tls);

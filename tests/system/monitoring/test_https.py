@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""/metrics and /health on an address that is not a loopback address."""
+"""/metrics, /health and /live on an address that is not a loopback address."""
 
 import contextlib
+import ctypes
 import hmac
+import os
 import re
 import socket
 import ssl
@@ -20,6 +22,7 @@ from .monitoring_case import SERVER_NAME, MonitoringTest, https_address, metrics
 
 CONNECTIONS_MAX = 128
 CONNECTIONS_PER_ADDRESS = 16
+PTRACE_DETACH, PTRACE_SEIZE, PTRACE_INTERRUPT = 17, 0x4206, 0x4207
 
 
 def has_ended(connection):
@@ -30,6 +33,22 @@ def has_ended(connection):
         return False
     except ConnectionError:
         return True
+
+
+@contextlib.contextmanager
+def stopped_thread(thread_id):
+    """Stops one thread of a process. A signal would stop them all."""
+
+    def trace(request):
+        assert ctypes.CDLL(None).ptrace(request, thread_id, None, None) == 0
+
+    trace(PTRACE_SEIZE)
+    trace(PTRACE_INTERRUPT)
+    os.waitpid(thread_id, 0)
+    try:
+        yield
+    finally:
+        trace(PTRACE_DETACH)
 
 
 def derive_metrics_key(tls_key_pem):
@@ -69,6 +88,19 @@ class Https(MonitoringTest):
         status, text = self.get("/metrics", "auditor/prometheus")
         self.assertEqual(status, 403)
         self.assertIn("revoked", text)
+
+    @pytest.mark.root
+    def test_a_server_is_live_without_a_quorum_but_not_with_a_stalled_event_loop(self):
+        self.start_with_https(3)
+        server, *others = self.cluster.servers
+        for other in others:
+            other.kill()
+        wait_until(lambda: self.get("/health")[0] == 503, "the lease has ended")
+        self.assertEqual(self.get("/live"), (200, "ok\n"))
+
+        with stopped_thread(server.process.pid):
+            wait_until(lambda: self.get("/live")[0] == 503, "the stall is noticed")
+        wait_until(lambda: self.get("/live")[0] == 200, "the server is live again")
 
     def test_the_policy_can_limit_an_auditor_to_metrics_or_deny_them(self):
         rules = """
