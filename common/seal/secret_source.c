@@ -4,6 +4,8 @@
  * "file:" and a name. Error messages name the source and what was expected, never its content. No
  * state; any thread.
  */
+#include "config.h"
+
 #include "common/seal/secret_source.h"
 
 #include "common/util/array.h"
@@ -30,6 +32,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/statvfs.h>
 #include <unistd.h>
 
 #define KEY_LEN 32
@@ -51,6 +54,34 @@ static enum km_err allocate(const char *path, size_t len, struct km_secret *ret,
     return err ? km_fail(error, err, "%s: " KM_SECRET_NO_MEMORY, path) : KM_OK;
 }
 
+/* Kubernetes mounts a Secret read-only, as root's files, and gives them the pod's group. */
+static bool is_mounted_secret(int fd, const struct stat *st)
+{
+    struct statvfs mount;
+
+    return st->st_uid == 0 && fstatvfs(fd, &mount) == 0 && (mount.f_flag & ST_RDONLY);
+}
+
+static enum km_err check_mode(const char *path, int fd, const struct stat *st, mode_t forbidden,
+                              struct km_error *error)
+{
+    unsigned mode = st->st_mode & 0777;
+
+    if ((mode & forbidden) == 0)
+        return KM_OK;
+    if (!is_mounted_secret(fd, st))
+        return km_fail(error, KM_ERR_CONF,
+                       "cannot read %s: mode %04o is too open" KM_REMEDY "run chmod 600 %s", path,
+                       mode, KM_SHELL_WORD(path));
+    if (mode == 0440 && (st->st_gid == getegid() || group_member(st->st_gid)))
+        return KM_OK;
+
+    return km_fail(error, KM_ERR_CONF,
+                   "cannot read %s: mode %04o is too open" KM_REMEDY
+                   "give it mode 0440 and this user's group (in a pod, defaultMode and fsGroup)",
+                   path, mode);
+}
+
 /* Reads the start of a file that has none of the `forbidden` permission bits. */
 static enum km_err read_raw(const char *path, mode_t forbidden, struct km_secret *ret,
                             struct km_error *error)
@@ -65,10 +96,7 @@ static enum km_err read_raw(const char *path, mode_t forbidden, struct km_secret
     KM_TRY(allocate(path, KM_KEY_FILE_MAX + 1, &content, error));
     if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode))
         return km_fail(error, KM_ERR_CONF, "%s: not a regular file", path);
-    if ((st.st_mode & forbidden) != 0)
-        return km_fail(error, KM_ERR_CONF,
-                       "cannot read %s: mode %04o is too open" KM_REMEDY "run chmod 600 %s", path,
-                       (unsigned)st.st_mode & 0777, KM_SHELL_WORD(path));
+    KM_TRY(check_mode(path, fd, &st, forbidden, error));
 
     ssize_t len = km_file_read_all(fd, content.data, content.len);
     if (len < 0)

@@ -196,6 +196,31 @@ class Check(ClusterTest):
                 self.assertEqual(check.returncode == 0, expected == WORKS, check.stdout)
                 self.assertEqual(self.starts(keymootd), expected != REFUSES, check.stdout)
 
+    @pytest.mark.root
+    @pytest.mark.namespaces
+    def test_a_master_key_may_be_open_to_the_group_only_as_a_secret_of_kubernetes_is(self):
+        self.cluster.stop()
+        self.give_files_to_the_service_user()
+        key = self.cluster.directory / "pki/master.key"
+
+        for owner, mode, mount, message in [
+            ("root:nogroup", "440", "ro", "is valid for user"),
+            ("root:nogroup", "440", "rw", "run chmod 600"),
+            ("root:nogroup", "444", "ro", "defaultMode"),
+            ("root:nogroup", "640", "ro", "defaultMode"),
+            (f"{USER}:users", "440", "ro", "run chmod 600"),
+        ]:
+            with self.subTest(f"{owner} {mode} {mount}"):
+                script = f"""
+                chown {owner} {key}; chmod {mode} {key}; mount --bind -o {mount} {key} {key}
+                {BUILD}/keymootd --config {self.server.config} --check --user {USER} 2>&1
+                """
+                command = ["unshare", "--mount", "sh", "-ec", script]
+                check = subprocess.run(command, stdout=subprocess.PIPE, text=True)
+
+                self.assertIn(message, check.stdout)
+                self.assertEqual(check.returncode == 0, "valid" in message, check.stdout)
+
     def public_directory(self):
         directory = self.enterContext(tempfile.TemporaryDirectory())
         os.chmod(directory, 0o755)
