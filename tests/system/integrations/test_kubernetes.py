@@ -35,7 +35,8 @@ class ApiServer(ClusterTest):
         self.values = {}
 
         encryption = snippet("encryption.yaml").replace(SOCKET, str(self.agent.socket))
-        self.kube = Kubernetes(self, self.cluster, encryption)
+        host = self.cluster.servers[0].address[0]
+        self.kube = Kubernetes(self, host, self.cluster.directory, encryption)
         self.kube.start()
         self.kube.wait_for("/readyz")
 
