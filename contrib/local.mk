@@ -55,6 +55,7 @@ CLEANFILES += $(substituted)
 EXTRA_DIST += $(substituted:=.in)
 
 EXTRA_DIST += contrib/install-gcc
+EXTRA_DIST += contrib/containers
 EXTRA_DIST += contrib/build-images contrib/build-packages contrib/debian contrib/install-deps \
 	contrib/ansible contrib/build contrib/build-release contrib/kubernetes contrib/release-bom.jq
 EXTRA_DIST += .dockerignore Dockerfile contrib/build-tarball contrib/libraries.sh \

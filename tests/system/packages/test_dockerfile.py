@@ -93,9 +93,10 @@ def test_the_small_images_match_those_of_build_images(builder):
         for field in "args", "env", "cwd", "user":
             assert actual.process[field] == expected.process[field]
 
-    # Docker gives a new volume the owner and the mode of this directory.
-    volume = (builder.image("server").bundle / "rootfs/var/lib/keymoot").stat()
-    assert (volume.st_uid, volume.st_mode & 0o777) == (65532, 0o700)
+    # Docker gives a new volume the owner and the mode of these directories.
+    root = builder.image("server").bundle / "rootfs"
+    for volume in root / "var/lib/keymoot", root / "etc/keymoot/servers":
+        assert (volume.stat().st_uid, volume.stat().st_mode & 0o777) == (65532, 0o700)
 
 
 class Server(test_images.Server):
