@@ -70,7 +70,7 @@ class Server(ClusterTest):
         self.address = cluster.servers[0].address
         self.volume = cluster.directory
 
-        # A new volume of Kubernetes, and the guide's init container.
+        # A new volume, and the reference's commands for it.
         self.volume.chmod(0o777)
         page = (SOURCE / "docs/reference/install.md").read_text()
         script = re.search(r"`(chown 65532.*)`", page)[1]

@@ -1,0 +1,137 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The Compose file as its guide describes it, with Docker Compose and Podman's service."""
+
+import json
+import subprocess
+
+import pytest
+
+from fixture import conda
+from fixture.container import build_archive, without_cgroups
+from fixture.environment import TIMEOUT_S, wait_until
+from fixture.network import Network
+from .guide_case import ContainerTest
+
+pytestmark = [
+    pytest.mark.conda,
+    pytest.mark.minutes,
+    pytest.mark.namespaces,
+    pytest.mark.no_sanitizer,
+    pytest.mark.program("umoci", "iptables"),
+]
+
+SETTINGS = """
+[containers]
+cgroups = "disabled"
+default_ulimits = []
+log_driver = "k8s-file"
+
+[engine]
+cgroup_manager = "cgroupfs"
+conmon_path = ["{prefix}/bin/conmon"]
+events_logger = "file"
+helper_binaries_dir = ["/usr/lib/podman"]
+runtime = "crun"
+runtimes = {{crun = ["{runtime}"]}}
+
+[network]
+firewall_driver = "iptables"
+"""
+
+STORAGE = """
+[storage]
+driver = "overlay"
+graphroot = "{directory}/storage"
+runroot = "/run/storage"
+"""
+
+# Podman leaves the timers of health checks to systemd, for which the loop stands in.
+SERVICE = """
+for directory in /run /var/lib /var/cache /dev/shm; do mount -t tmpfs none $directory; done
+podman pull --signature-policy {prefix}/etc/containers/policy.json oci-archive:{images}
+podman system service --time 0 unix://$PWD/podman.sock &
+while sleep 3; do
+    podman ps --quiet | xargs -rn1 podman healthcheck run >/dev/null 2>&1 || true
+done
+"""
+
+# Prints a checksum of the keys that must never change.
+CHECKSUM = "run --rm --entrypoint cat setup /etc/keymoot/{ca/ca.key,master-key/master.key} | cksum"
+
+ENROLL = f"""
+keymoot identity invite client/web --token web --create-token --out - \
+    --config /etc/keymoot/admin/officer.conf | keymoot enroll --dir web
+keymoot key create data --algorithm aes-256 --config web/client.conf --pin-file web/web.pin \
+    --timeout {TIMEOUT_S}
+"""
+
+
+class Compose(ContainerTest):
+    def setUp(self):
+        super().setUp()
+        prefix = conda.package("podman")
+        self.add_program("podman", prefix / "bin/podman")
+        self.add_program("docker-compose", conda.program("docker-compose"))
+
+        # Docker's client only starts this plugin.
+        docker = self.directory / "bin/docker"
+        docker.write_text('#!/bin/sh\nshift\nexec docker-compose "$@"\n')
+        docker.chmod(0o755)
+
+        images = build_archive(self.directory, {"docker.io/library/keymoot-server:latest": None})
+        runtime = without_cgroups(self.directory, conda.package("crun") / "bin/crun")
+        files = {"CONTAINERS_CONF": SETTINGS, "CONTAINERS_STORAGE_CONF": STORAGE}
+        for name, text in files.items():
+            path = self.directory / name
+            path.write_text(text.format(prefix=prefix, runtime=runtime, directory=self.directory))
+            self.variables[name] = str(path)
+
+        self.variables["PODMAN_IGNORE_CGROUPSV1_WARNING"] = "1"
+        Network(self).use_name_server("127.0.0.1")  # nothing listens there
+        self.start_podman(SERVICE.format(prefix=prefix, images=images))
+
+    def start_podman(self, script):
+        command = ["setpriv", "--pdeathsig", "KILL", "unshare", "--mount", "--pid", "--mount-proc"]
+        command += ["--kill-child", "bash", "-ec", script]
+        service = subprocess.Popen(command, cwd=self.directory, env=self.variables)
+        self.enterContext(service)
+        self.addCleanup(service.kill)
+
+        socket = self.directory / "podman.sock"
+        wait_until(lambda: socket.exists() or service.poll(), "Podman listens")
+        self.variables["DOCKER_HOST"] = f"unix://{socket}"
+        self.addCleanup(lambda: print(self.compose("logs --tail 20")))
+
+    def compose(self, arguments):
+        return self.shell(f"cd contrib/containers; docker compose --progress quiet {arguments}")
+
+    def admin(self, script):
+        return self.compose(f"run --rm admin sh -ec '{script}'")
+
+    def check_ids(self, **ids):
+        self.check_voters(json.loads(self.admin("keymoot cluster status --json 2>/dev/null")), ids)
+
+    def test_the_servers_start_twice_and_one_is_replaced(self):
+        self.follow("up.sh")
+        self.check_ids(a=1, b=2, c=3)
+        self.admin(ENROLL)
+        checksum = self.compose(CHECKSUM)
+
+        keys = self.compose("exec a grep -rl PRIVATE /etc/keymoot /run/keymoot").split()
+        self.assertCountEqual(keys, ["/etc/keymoot/servers/a.key", "/run/keymoot/a.key"])
+
+        self.follow("up.sh")
+        self.compose("down")
+        self.follow("up.sh")
+
+        self.compose("rm --stop --force a setup")
+        self.shell("podman --url $DOCKER_HOST volume rm keymoot_a-data")
+        self.compose("up --detach")
+        wait_until(lambda: "a has lost its volume" in self.compose("logs a"), "server a waits")
+
+        self.variables["COMPOSE_FILE"] = str(self.directory / "contrib/containers/compose.yaml")
+        self.follow("compose-replace.sh")
+        self.follow("up.sh")
+        self.check_ids(a=4, b=2, c=3)
+        self.assertIn("web", self.admin("keymoot token list"))
+        self.assertEqual(self.compose(CHECKSUM), checksum)
