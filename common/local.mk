@@ -176,6 +176,8 @@ common_libkmtools_la_SOURCES = \
 	common/program/times.h \
 	common/program/values.c \
 	common/program/values.h \
+	common/seal/admission.c \
+	common/seal/admission.h \
 	common/seal/key_envelope.c \
 	common/seal/key_envelope.h \
 	common/seal/master_key_file.c \

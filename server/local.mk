@@ -46,7 +46,7 @@ keymootd_SOURCES = \
 
 # The offline commands, which keymoot executes, and the helper for storage keys.
 keymoot_admin_LDFLAGS = $(AM_LDFLAGS) -Wl,--as-needed
-keymoot_admin_LDADD = $(keymootd_LDADD)
+keymoot_admin_LDADD = $(program_archives) $(keymootd_LDADD) $(program_libs)
 keymoot_admin_SOURCES = \
 	server/admin/ceremony.c \
 	server/admin/ceremony.h \
@@ -55,6 +55,8 @@ keymoot_admin_SOURCES = \
 	server/admin/ceremony_discard.c \
 	server/admin/ceremony_files.c \
 	server/admin/ceremony_files.h \
+	server/admin/ceremony_relay.c \
+	server/admin/ceremony_relay.h \
 	server/admin/hsm_check.c \
 	server/admin/hsm_check.h \
 	server/admin/hsm_check_keys.c \
@@ -246,6 +248,7 @@ server_only_sources = \
 	server/jobs/jobs.c \
 	server/jobs/jobs.h \
 	server/jobs/jobs_private.h \
+	server/jobs/join.c \
 	server/jobs/key_rotation.c \
 	server/jobs/keyset_rotation.c \
 	server/jobs/leader_zone.c \
@@ -368,6 +371,7 @@ server_only_sources = \
 	server/service/ops/cluster/backup.h \
 	server/service/ops/cluster/hsm.c \
 	server/service/ops/cluster/hsm_objects.c \
+	server/service/ops/cluster/hsm_relay.c \
 	server/service/ops/cluster/keyset.c \
 	server/service/ops/cluster/master_key.c \
 	server/service/ops/cluster/membership.c \

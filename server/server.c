@@ -193,6 +193,7 @@ enum km_err km_server_separate(const struct km_server_conf *conf, bool is_sandbo
         .cluster = conf->cluster,
         .master_keys = {conf->master_key, conf->next_master_key},
         .tls_key = conf->key,
+        .ca = conf->ca,
         .hsm = km_conf_hsm_holds_keys(&conf->hsm) ? &conf->hsm.conf : NULL,
         .hsm_pin = conf->hsm.pin,
         .readable = readable,
@@ -434,6 +435,8 @@ static enum km_err start_jobs(struct km_server *server, struct km_error *error)
         .server_id = server->conf->id,
         .data_dir = server->conf->data_dir,
         .erase_period_ms = erase_period_ms(server->conf),
+        .members = server->conf->members,
+        .n_members = server->conf->n_members,
         .check_restart = km_monitor_request_restart_check,
     };
 

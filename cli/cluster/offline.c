@@ -77,14 +77,16 @@ static const struct hsm_command {
      "has an [hsm] section.",
      "--server-config /etc/keymoot/server.conf"},
     {"join",
-     "Run this twice. Without GRANT, it writes a request file and prints its fingerprint. "
-     "Pass the request to `keymoot hsm sponsor` on a server whose HSM has the key sets. "
-     "Then run this command again with the resulting grant.",
-     "b.grant"},
+     "With --wait, it prints a fingerprint, and waits for `keymoot hsm sponsor --for` on a server "
+     "whose HSM has the key sets. That needs a running cluster.\n"
+     "Otherwise run it twice. Without GRANT, it writes a request file and prints its fingerprint. "
+     "Pass the request to `keymoot hsm sponsor`. Then run this command again with the resulting "
+     "grant.",
+     "--wait"},
     {"sponsor",
-     "The command asks for the fingerprint that `keymoot hsm join` printed on the joining "
-     "server, and refuses a request that does not match it.",
-     "b.request"},
+     "The command asks for the fingerprint that `keymoot hsm join` or `keymoot cluster join "
+     "--hsm-join` printed on the joining server, and refuses a request that does not match it.",
+     "--for b"},
     {"discard",
      "Use this on an HSM on which `hsm init` or `hsm rotate` was run separately, or that "
      "has duplicate labels. Keys that the cluster uses are kept. The cluster must be "

@@ -59,6 +59,8 @@ struct km_offline_options {
     const char *trust_anchor;
     const char *so_pin;
     const char *unit;
+    const char *requester; /* --for */
+    bool waits;
     bool no_sponsor;
     bool allows_offline;
 };

@@ -12,6 +12,15 @@
 
 #define KM_INVITATION_TEXT_MAX (1024 * 1024) /* bytes */
 
+/* The addresses in the invitation of a spare HSM's machine, where no server runs (RFC 6761 6.4). */
+#define KM_SPARE_HOST "spare.invalid"
+#define KM_SPARE_ADDRESS KM_SPARE_HOST ":7000"
+
+/* Holds the claim, in the data directory of a server that has yet to get its role. Whoever asks for
+ * that role, `cluster join` or the server, locks the file meanwhile. */
+#define KM_PENDING_JOIN "join.pending"
+#define KM_CLAIM_LEN 32
+
 /* Appends the text of `invitation`, which contains a private key, to `out`. Errors: KM_ERR_NOMEM.
  */
 enum km_err km_invitation_encode(const Kmw__InvitationFile *invitation, BIO *out) KM_CHECKED;

@@ -20,6 +20,7 @@ enum km_key_step {
     KM_KEY_STEP_ACCEPT,   /* takes an envelope, and writes its key to next_master_key */
     KM_KEY_STEP_PROMOTE,  /* takes that key's check value, and moves the file to master_key */
     KM_KEY_STEP_TEST,     /* for any rotation: takes a key file's index, and tests its hardware */
+    KM_KEY_STEP_ADMIT,    /* for a new server: km_admission_grant */
 };
 
 /* Writes a file with `key`, or with a new key if that is NULL, encrypted under `storage`. Errors:

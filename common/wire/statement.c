@@ -58,10 +58,9 @@ static bool add_certificates(struct km_statement *statement, const struct km_tls
     return true;
 }
 
-enum km_err km_statement_sign(struct km_statement *statement, const struct km_tls *tls)
+enum km_err km_statement_sign_with(struct km_statement *statement, EVP_PKEY *key)
 {
     ProtobufCBinaryData *signature = &statement->signature;
-    EVP_PKEY *key = SSL_CTX_get0_privatekey(tls->ctx);
     KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *md = EVP_MD_CTX_new();
     size_t len = 0;
     KM_CLEANUP(km_freep) uint8_t *bytes = signed_bytes(statement, &len);
@@ -71,7 +70,15 @@ enum km_err km_statement_sign(struct km_statement *statement, const struct km_tl
 
     bool is_done = md && bytes && signature->data &&
                    EVP_DigestSignInit(md, NULL, NULL, NULL, key) == 1 &&
-                   EVP_DigestSign(md, signature->data, &signature->len, bytes, len) == 1 &&
+                   EVP_DigestSign(md, signature->data, &signature->len, bytes, len) == 1;
+
+    ERR_clear_error();
+    return is_done ? KM_OK : KM_ERR_CRYPTO;
+}
+
+enum km_err km_statement_sign(struct km_statement *statement, const struct km_tls *tls)
+{
+    bool is_done = km_statement_sign_with(statement, SSL_CTX_get0_privatekey(tls->ctx)) == KM_OK &&
                    add_certificates(statement, tls);
 
     ERR_clear_error();
@@ -100,7 +107,7 @@ static bool is_trusted(STACK_OF(X509) * chain, X509_STORE *trusted, unsigned lon
     return is_valid;
 }
 
-static bool is_signed_by(const struct km_statement *statement, X509 *signer)
+bool km_statement_is_signed_by(const struct km_statement *statement, X509 *signer)
 {
     const ProtobufCBinaryData *signature = &statement->signature;
     KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *md = EVP_MD_CTX_new();
@@ -124,7 +131,7 @@ enum km_err km_statement_verify(const struct km_statement *statement, X509_STORE
     else if (!is_trusted(chain, trusted, flags) ||
              km_identity_of(sk_X509_value(chain, 0), ret_signer) != KM_OK)
         err = KM_ERR_IDENTITY;
-    else if (!is_signed_by(statement, sk_X509_value(chain, 0)))
+    else if (!km_statement_is_signed_by(statement, sk_X509_value(chain, 0)))
         err = KM_ERR_DENIED;
 
     sk_X509_pop_free(chain, X509_free);

@@ -26,6 +26,12 @@ struct km_statement {
  * km_statement_fini afterwards, also after a failure. Errors: KM_ERR_CRYPTO. */
 enum km_err km_statement_sign(struct km_statement *statement, const struct km_tls *tls) KM_CHECKED;
 
+/* As km_statement_sign, with `key` and without certificates. */
+enum km_err km_statement_sign_with(struct km_statement *statement, EVP_PKEY *key) KM_CHECKED;
+
+/* True if the key of `signer` made the signature. The statement's certificates are ignored. */
+bool km_statement_is_signed_by(const struct km_statement *statement, X509 *signer);
+
 /* Frees the signature and the certificates, which must come from malloc. */
 void km_statement_fini(struct km_statement *statement);
 

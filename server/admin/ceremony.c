@@ -7,6 +7,7 @@
 #include "server/admin/ceremony.h"
 
 #include "common/client/client.h"
+#include "common/program/command/pin.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/quote.h"
@@ -21,6 +22,7 @@
 #include "common/seal/secret_source.h"
 #include "server/admin/ceremony_cluster.h"
 #include "server/admin/ceremony_files.h"
+#include "server/admin/ceremony_relay.h"
 #include "server/admin/hsm_check.h"
 
 #include <assert.h>
@@ -198,19 +200,45 @@ static int request_if_empty(struct work *w)
     return request(w) == EXIT_SUCCESS ? EXIT_PENDING : EXIT_FAILURE;
 }
 
+/* Sets files.in to the grant. */
+static enum km_err await_grant(struct work *w)
+{
+    char fingerprint[KM_HSM_FINGERPRINT_LEN];
+    char secret[KM_RELAY_SECRET_LEN];
+    ProtobufCBinaryData file = {0, NULL};
+
+    KM_TRY(km_relay_draw_secret(secret, &w->error));
+    KM_TRY(km_hsm_request(&w->conf.hsm.conf, &w->credentials, &file, fingerprint, &w->error));
+
+    /* With --json too, the operator needs this before the result. */
+    printf("The HSM of %s waits for the key sets. Its fingerprint is:\n\n    %s-%s\n\n",
+           w->conf.name, fingerprint, secret);
+    km_print(stdout,
+             "Give it to `keymoot hsm sponsor --for %s` on a server whose HSM has them. `keymoot "
+             "cluster invite --sponsor` runs that command for you.\n",
+             w->conf.name);
+    fflush(stdout);
+
+    enum km_err err = km_relay_await_grant(&w->conf, file, secret, &w->files.in, &w->error);
+    free(file.data);
+    return err;
+}
+
 static int join(struct work *w)
 {
     unsigned sets = 0;
 
-    if (!w->options->in)
+    if (!w->options->in && !w->options->waits)
         return w->options->new_machine ? request_if_empty(w) : request(w);
+    if (w->options->waits && await_grant(w) != KM_OK)
+        return failed_with(&w->error);
 
     read_cluster(w);
     if (km_hsm_join(&w->conf.hsm.conf, &w->credentials, &w->files.in, &w->cluster.listed,
                     !w->options->no_sponsor, &sets, &w->error))
         return failed_with(&w->error);
 
-    if (!w->is_online)
+    if (!w->is_online && !w->options->waits) /* the cluster relays only a member's grant */
         km_print(stdout, "The cluster was not asked whether the sponsor was removed.\n");
 
     notify_server(w);
@@ -224,15 +252,16 @@ static int join(struct work *w)
     return EXIT_SUCCESS;
 }
 
-/* Normalizes a typed fingerprint to eight groups of five digits. False if it is malformed. */
-static bool normalize_fingerprint(const char *typed, char ret[KM_HSM_FINGERPRINT_LEN])
+/* Normalizes a typed fingerprint to groups of five digits, which must fill the `size` bytes of
+ * `ret`. False if it is malformed. */
+static bool normalize_fingerprint(const char *typed, char *ret, size_t size)
 {
     size_t n = 0;
 
     for (; *typed; typed++) {
         if (isspace((unsigned char)*typed) || *typed == '-')
             continue;
-        if (!isdigit((unsigned char)*typed) || n + 1 >= KM_HSM_FINGERPRINT_LEN)
+        if (!isdigit((unsigned char)*typed) || n + 1 >= size)
             return false;
         if (n % (KM_HSM_GROUP_DIGITS + 1) == KM_HSM_GROUP_DIGITS)
             ret[n++] = '-';
@@ -240,11 +269,18 @@ static bool normalize_fingerprint(const char *typed, char ret[KM_HSM_FINGERPRINT
     }
 
     ret[n] = '\0';
-    return n + 1 == KM_HSM_FINGERPRINT_LEN;
+    return n + 1 == size;
 }
 
-static bool read_fingerprint(struct work *w, const char *name, char ret[KM_HSM_FINGERPRINT_LEN])
+/* What the operator carries from the requester to the sponsor. */
+struct confirmation {
+    char fingerprint[KM_HSM_FINGERPRINT_LEN];
+    char secret[KM_RELAY_SECRET_LEN]; /* only with --for */
+};
+
+static bool read_fingerprint(struct work *w, const char *name, struct confirmation *ret)
 {
+    char digits[sizeof(*ret)] = "";
     char line[256] = "";
     const char *typed = w->options->fingerprint;
 
@@ -253,13 +289,19 @@ static bool read_fingerprint(struct work *w, const char *name, char ret[KM_HSM_F
             stdout,
             "Server %s requests the cluster's key sets, which give access to every key in your "
             "HSMs.\n"
-            "Type the fingerprint that `keymoot hsm join` shows on %s: ",
+            "Type the fingerprint that is shown on %s: ",
             name, name);
         fflush(stdout);
         typed = fgets(line, sizeof(line), stdin) ? line : "";
     }
 
-    return normalize_fingerprint(typed, ret);
+    if (!normalize_fingerprint(typed, digits,
+                               w->options->requester ? sizeof(digits) : KM_HSM_FINGERPRINT_LEN))
+        return false;
+
+    digits[KM_HSM_FINGERPRINT_LEN - 1] = '\0';
+    memcpy(ret, digits, sizeof(digits));
+    return true;
 }
 
 /* Returns the source of the SO PIN: --so-pin-file, or a prompt on the terminal. NULL if there is
@@ -284,21 +326,54 @@ static bool has_served(const struct work *w)
     return km_file_exists(path);
 }
 
+static int deliver_grant(struct work *w, const char *server, ProtobufCBinaryData grant,
+                         const struct confirmation *typed)
+{
+    const char *path = w->files.out;
+
+    if (w->options->requester) {
+        if (km_relay_send_grant(&w->conf, server, grant, typed->secret, &w->error))
+            return failed_with(&w->error);
+
+        printf("Sent the key sets, wrapped for the HSM of %s only.\n", server);
+    } else {
+        if (!km_ceremony_files_write(&w->files, grant, &w->error))
+            return failed_with(&w->error);
+
+        km_print(stdout,
+                 "Wrote %s, which contains the key sets, wrapped for the HSM of server %s only.\n"
+                 "Copy it to that server, and run there:\n"
+                 "    keymoot hsm join %s\n",
+                 path, server, path);
+    }
+
+    km_result_set("grant=%s server=%s", path, server);
+    return EXIT_SUCCESS;
+}
+
 static int sponsor(struct work *w)
 {
+    const char *requester = w->options->requester;
     struct km_hsm_request_info info;
     struct km_hsm_attestation *attestation = w->options->attestation ? &w->files.attestation : NULL;
-    char typed[KM_HSM_FINGERPRINT_LEN];
-    const char *path = w->files.out;
+    struct confirmation typed;
     ProtobufCBinaryData grant = {0, NULL};
     struct km_keyset_list held;
 
     if (!check_hsm(w, &held))
         return failed_with(&w->error);
+    if (requester && km_relay_await_request(&w->conf, requester, &w->files.in, &w->error))
+        return failed_with(&w->error);
+    if (requester) /* a server may have been removed during the wait */
+        read_cluster(w);
 
     if (km_hsm_request_read(&w->conf.hsm.conf, &w->credentials, &w->files.in, attestation, &info,
                             &w->error))
-        return failed("%s: %s", w->options->in, KM_ERROR_TEXT(&w->error));
+        return failed("%s: %s", requester ? requester : w->options->in, KM_ERROR_TEXT(&w->error));
+    if (requester && strcmp(requester, info.server) != 0)
+        return failed("the request was signed by %s, and not by %s" KM_REMEDY
+                      "it may have been replaced, so find the cause before you continue",
+                      info.server, requester);
     if (!w->is_online && has_served(w) && !w->options->allows_offline)
         return failed("cannot ask the cluster whether server %s was removed" KM_REMEDY
                       "start server %s, or make sure of that yourself and add --allow-offline",
@@ -307,23 +382,16 @@ static int sponsor(struct work *w)
         km_print(stdout, "The cluster was not asked whether server %s was removed.\n", info.server);
     if (attestation)
         printf("The transport key is attested by %s.\n", info.issuer);
-    if (!read_fingerprint(w, info.server, typed))
-        return failed("invalid fingerprint: expected eight groups of five digits");
-
-    enum km_err err = km_hsm_sponsor(&w->conf.hsm.conf, &w->credentials, &w->files.in, typed,
-                                     so_pin(w), &grant, &w->error);
-    bool is_written = !err && km_ceremony_files_write(&w->files, grant, &w->error);
-    free(grant.data);
-    if (!is_written)
+    if (!read_fingerprint(w, info.server, &typed))
+        return failed("invalid fingerprint: expected %s groups of five digits",
+                      requester ? "twelve" : "eight");
+    if (km_hsm_sponsor(&w->conf.hsm.conf, &w->credentials, &w->files.in, typed.fingerprint,
+                       so_pin(w), &grant, &w->error))
         return failed_with(&w->error);
 
-    km_print(stdout,
-             "Wrote %s, which contains the key sets, wrapped for the HSM of server %s only.\n"
-             "Copy it to that server, and run there:\n"
-             "    keymoot hsm join %s\n",
-             path, info.server, path);
-    km_result_set("grant=%s server=%s", path, info.server);
-    return EXIT_SUCCESS;
+    int code = deliver_grant(w, info.server, grant, &typed);
+    free(grant.data);
+    return code;
 }
 
 /* True if the rotation to `newest` is not known to be finished, so that the command resumes it. */
@@ -606,6 +674,7 @@ int km_ceremony_run(const struct km_offline_options *options)
     enum km_err err;
 
     assert(run && options->config);
+    pin_init();
     if (run == check_token) /* it needs only the [hsm] section */
         err = km_server_conf_read_hsm(options->config, &w.conf, &error);
     else

@@ -6,6 +6,7 @@
  */
 #include "server/admin/ceremony_cluster.h"
 
+#include "common/crypto/invitation.h"
 #include "common/util/result.h"
 #include "common/wire/message.h"
 #include "common/wire/revocation.h"
@@ -29,7 +30,8 @@ static bool is_listening(const char *address)
     const char *port;
     char host[256];
 
-    if (!km_address_split(address, host, sizeof(host), &port) ||
+    if (strcmp(address, KM_SPARE_ADDRESS) == 0 ||
+        !km_address_split(address, host, sizeof(host), &port) ||
         getaddrinfo(host, port, &hints, &list) != 0)
         return false;
 
@@ -48,22 +50,29 @@ static bool is_listening(const char *address)
     return is_connected;
 }
 
-static struct km_client *connect_to_member(const struct km_server_conf *conf, bool *ret_is_self)
+struct km_client *km_ceremony_client_new(const struct km_server_conf *conf, size_t index,
+                                         unsigned timeout_ms)
 {
     const struct km_server_credentials self = {conf->cluster, conf->certificate, conf->key,
                                                conf->ca, conf->id};
 
     /* A connection to a wildcard address reaches this machine. */
-    *ret_is_self = is_listening(conf->listen_address);
-    if (*ret_is_self)
-        return km_server_client_new(&self, conf->name, conf->listen_address, SURVEY_MS);
+    const char *address = index == 0 ? conf->listen_address : conf->members[index - 1].address;
+    const char *name = index == 0 ? conf->name : conf->members[index - 1].name;
 
-    for (size_t i = 0; i < conf->n_members; i++)
-        if (is_listening(conf->members[i].address))
-            return km_server_client_new(&self, conf->members[i].name, conf->members[i].address,
-                                        SURVEY_MS);
+    return is_listening(address) ? km_server_client_new(&self, name, address, timeout_ms) : NULL;
+}
 
-    return NULL;
+static struct km_client *connect_to_member(const struct km_server_conf *conf, bool *ret_is_self)
+{
+    struct km_client *client = NULL;
+
+    for (size_t i = 0; i <= conf->n_members && !client; i++) {
+        client = km_ceremony_client_new(conf, i, SURVEY_MS);
+        *ret_is_self = i == 0;
+    }
+
+    return client;
 }
 
 static void decode_survey(const Kmw__HsmSurveyReply *survey, const char *self,

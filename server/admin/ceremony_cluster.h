@@ -15,6 +15,11 @@ struct km_cluster_keysets {
     bool needs_restart; /* this server was started before its configuration had an HSM */
 };
 
+/* Returns a client for this server if `index` is 0, and else for conf->members[index - 1]. NULL if
+ * that server is not listening. Free it with km_client_free. */
+struct km_client *km_ceremony_client_new(const struct km_server_conf *conf, size_t index,
+                                         unsigned timeout_ms);
+
 /* Asks this server or, if it is not listening, one in [members]. Returns false, with `ret` empty,
  * if there is no answer, and does so at once if no server is listening. Also adds the cluster's
  * revocations to those of this process (km_is_revoked). */

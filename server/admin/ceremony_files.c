@@ -7,6 +7,7 @@
 
 #include "server/admin/ceremony_files.h"
 
+#include "common/program/command/pin.h"
 #include "common/util/file.h"
 #include "common/util/try.h"
 #include "server/backend/process/hsm.pb-c.h"
@@ -119,7 +120,8 @@ static void name_output(struct km_ceremony_files *files, const struct km_offline
     struct km_hsm_request_info info;
     struct km_error error = {0};
 
-    if (!is_request && options->command != KM_OFFLINE_HSM_SPONSOR)
+    if ((!is_request && options->command != KM_OFFLINE_HSM_SPONSOR) || options->waits ||
+        options->requester)
         return;
 
     if (options->out)
@@ -132,6 +134,16 @@ static void name_output(struct km_ceremony_files *files, const struct km_offline
 }
 
 /* --- the inputs --- */
+
+/* `source` is as for --pin-file, or as for the setting `pin` in [hsm]. */
+static enum km_err read_so_pin(const char *source, struct km_secret *ret, struct km_error *error)
+{
+    char path[PATH_MAX];
+
+    if (strncmp(source, "credential:", strlen("credential:")) == 0)
+        return km_pin_read(source, ret, error);
+    return pin_read("HSM's SO PIN", km_source_path(source, path) ? path : source, ret, error);
+}
 
 /* Puts the PIN into a file in memory that belongs to the current user. */
 static bool copy_so_pin(struct km_ceremony_files *files, const struct km_secret *pin,
@@ -146,6 +158,7 @@ static bool copy_so_pin(struct km_ceremony_files *files, const struct km_secret 
     }
 
     snprintf(files->so_pin_source, sizeof(files->so_pin_source), "file:/proc/self/fd/%d", fd);
+    files->so_pin = files->so_pin_source;
     return true;
 }
 
@@ -164,40 +177,40 @@ static uid_t find_user(const struct km_server_conf *conf)
 static bool leave_root(struct km_ceremony_files *files, const struct km_server_conf *conf,
                        struct km_error *error)
 {
-    KM_CLEANUP(km_secret_free) struct km_secret pin = KM_SECRET_EMPTY;
-
     if (files->out[0] != '\0' && !start_writer(files, error))
         return false;
-    if (files->so_pin && km_pin_read(files->so_pin, &pin, error) != KM_OK)
-        return false;
-    if (conf->data_dir ? km_service_user_enter(conf, false /* creates_dirs */, error)
-                       : km_service_user_become(find_user(conf), error))
-        return false;
+    if (conf->data_dir)
+        return km_service_user_enter(conf, false /* creates_dirs */, error) == KM_OK;
+    return km_service_user_become(find_user(conf), error) == KM_OK;
+}
 
-    return !files->so_pin || copy_so_pin(files, &pin, error);
+/* Returns the message for options that do not go together, or NULL. */
+static const char *find_conflict(const struct km_offline_options *options)
+{
+    if ((options->attestation != NULL) != (options->trust_anchor != NULL))
+        return "--attestation and --trust-anchor must be used together";
+    if ((options->waits || options->requester) && (options->in || options->out))
+        return "--wait and --for use no files" KM_REMEDY "leave out the operand and --out";
+    if (options->command == KM_OFFLINE_HSM_SPONSOR && !options->in && !options->requester)
+        return "no request is named" KM_REMEDY "give its file, or its server with --for";
+    return NULL;
 }
 
 bool km_ceremony_files_open(struct km_ceremony_files *files,
                             const struct km_offline_options *options,
                             const struct km_server_conf *conf, struct km_error *error)
 {
-    char path[PATH_MAX];
+    KM_CLEANUP(km_secret_free) struct km_secret pin = KM_SECRET_EMPTY;
+    const char *conflict = find_conflict(options);
 
     *files = (struct km_ceremony_files){.so_pin_fd = -1, .writer_fd = -1};
-    if (options->so_pin) {
-        snprintf(files->so_pin_source, sizeof(files->so_pin_source), "%s%s",
-                 km_source_path(options->so_pin, path) ? "" : "file:", options->so_pin);
-        files->so_pin = files->so_pin_source;
-
-        /* The message leaves out the value, which may be the PIN itself. */
-        if (!km_source_path(files->so_pin, path) || !km_file_exists(path)) {
-            km_error_set(error, "--so-pin-file names no file" KM_REMEDY "check the path");
-            return false;
-        }
+    if (conflict) {
+        km_error_set_constant(error, conflict);
+        return false;
     }
 
-    if ((options->attestation != NULL) != (options->trust_anchor != NULL)) {
-        km_error_set(error, "--attestation and --trust-anchor must be used together");
+    if (options->so_pin && read_so_pin(options->so_pin, &pin, error) != KM_OK) {
+        km_error_amend(error, "--so-pin-file: %s", error->cause);
         return false;
     }
 
@@ -207,8 +220,9 @@ bool km_ceremony_files_open(struct km_ceremony_files *files,
         return false;
 
     name_output(files, options, conf);
-    bool must_leave_root = geteuid() == 0 && find_user(conf) != 0;
-    return !must_leave_root || leave_root(files, conf, error);
+    if (geteuid() == 0 && find_user(conf) != 0 && !leave_root(files, conf, error))
+        return false;
+    return !options->so_pin || copy_so_pin(files, &pin, error);
 }
 
 void km_ceremony_files_close(struct km_ceremony_files *files)

@@ -19,7 +19,7 @@ struct km_ceremony_files {
     const char *so_pin; /* a source that the server's user can read, or NULL */
 
     /* Private: */
-    char so_pin_source[PATH_MAX + 8];
+    char so_pin_source[32];
     int so_pin_fd;
     pid_t writer; /* 0: this process writes `out` */
     int writer_fd;

@@ -30,6 +30,7 @@ enum job_index {
     JOB_ISSUER_KEYS,
     JOB_DESTRUCTIONS,
     JOB_TRASH,
+    JOB_JOIN,
     JOB_VOTERS,
     JOB_LEADER_ZONE,
     JOB_MASTER_KEY,
@@ -44,6 +45,7 @@ struct km_jobs {
     struct km_alert_commit alerts;
     struct km_issuer_fetch issuers;
     struct km_audit_upkeep audit;
+    struct km_own_join join;
     struct km_voter_promotion voters;
     struct km_leader_zone leader_zone;
     struct km_master_key_rotation master_key;
@@ -70,6 +72,7 @@ static enum km_err start_scheduler(struct km_jobs *jobs, bool has_hsm)
         [JOB_ISSUER_KEYS] = {km_job_fetch_issuer_keys, &jobs->issuers},
         [JOB_DESTRUCTIONS] = {km_job_finish_destructions, &jobs->env},
         [JOB_TRASH] = {km_job_empty_trash, &jobs->env},
+        [JOB_JOIN] = {km_job_finish_join, &jobs->join},
         [JOB_VOTERS] = {km_job_promote_voters, &jobs->voters},
         [JOB_LEADER_ZONE] = {km_job_follow_leader_zone, &jobs->leader_zone},
         [JOB_MASTER_KEY] = {km_job_rotate_master_key, &jobs->master_key},
@@ -118,6 +121,7 @@ enum km_err km_jobs_start(const struct km_job_env *env, struct km_jobs **ret)
     jobs->alerts.env = &jobs->env;
     jobs->issuers.env = &jobs->env;
     jobs->audit.env = &jobs->env;
+    jobs->join.env = &jobs->env;
     jobs->voters.env = &jobs->env;
     jobs->leader_zone.env = &jobs->env;
     jobs->master_key.env = &jobs->env;

@@ -20,6 +20,9 @@ struct km_job_env {
     const char *data_dir;     /* NULL: there is no replaced log to remove */
     unsigned erase_period_ms; /* as in km_replica_conf; 0: session key copies never expire */
 
+    const struct km_member *members; /* from server.conf; they are asked to finish a join */
+    size_t n_members;
+
     /* As km_monitor_request_restart_check; NULL: there is no such check. */
     enum km_err (*check_restart)(const atomic_bool *is_stopping, struct km_error *error);
 };

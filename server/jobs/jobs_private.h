@@ -77,6 +77,17 @@ unsigned km_job_fetch_issuer_keys(void *issuer_fetch);
 /* Ends the job's fetches and frees its state, after the job has stopped. */
 void km_issuer_fetch_fini(struct km_issuer_fetch *job);
 
+/* --- join.c --- */
+
+struct km_own_join {
+    const struct km_job_env *env;
+    size_t next_member;
+    unsigned pause_ms;
+};
+
+/* Finishes a `keymoot cluster join` that ended before this server had its role. */
+unsigned km_job_finish_join(void *own_join);
+
 /* --- alert_commit.c --- */
 
 struct km_alert_commit {

@@ -132,6 +132,15 @@ static enum km_flow check_role(struct km_call *call, const char *what)
     return flow;
 }
 
+/* What a server's certificate may ask for without being a member's. The handler of the first checks
+ * the caller's invitation. The second only leaves a request, which a person has to confirm. */
+static bool is_open_to_new_server(const Kmw__Request *request)
+{
+    if (request->op_case == KMW__REQUEST__OP_CLUSTER_JOIN)
+        return true;
+    return request->op_case == KMW__REQUEST__OP_HSM_RELAY && request->hsm_relay->request.len > 0;
+}
+
 static enum km_flow authenticate(struct km_call *call)
 {
     const struct km_identity *identity = call->identity;
@@ -148,7 +157,8 @@ static enum km_flow authenticate(struct km_call *call)
     if (identity->not_after != 0 && now_s > identity->not_after)
         return km_call_rv(call, CKR_DEVICE_ERROR, "the client's certificate has expired");
     if (identity->role == KM_ROLE_SERVER && !km_identity_is_system(identity) &&
-        !km_replica_is_member_certificate(call->service->replica, identity))
+        !km_replica_is_member_certificate(call->service->replica, identity) &&
+        !is_open_to_new_server(call->in))
         return km_call_rv(call, CKR_FUNCTION_REJECTED,
                           "no member uses this server certificate" KM_REMEDY
                           "if it was just renewed, see its server's log");

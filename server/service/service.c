@@ -378,6 +378,11 @@ void km_service_free(struct km_service *service)
     if (km_router_hsm(service->backend))
         km_hsm_follow_log(km_router_hsm(service->backend), NULL);
 
+    for (size_t i = 0; i < KM_HSM_MAIL_MAX; i++) {
+        free(service->hsm_mail[i].request.data);
+        free(service->hsm_mail[i].grant.data);
+    }
+
     km_peer_checker_free(service->peer_checker);
     km_statistics_free(service->statistics);
     km_alert_queue_free(service->alert_queue);

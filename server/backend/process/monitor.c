@@ -9,6 +9,7 @@
 #include "common/util/log.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
+#include "common/seal/admission.h"
 #include "common/seal/master_key_file.h"
 #include "server/backend/process/child_spawn.h"
 #include "common/seal/secret_source.h"
@@ -187,6 +188,16 @@ static bool change_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *c
     return send_result(channel, err, &error, &result);
 }
 
+static bool admit(struct km_ipc_channel *channel, const Kmh__MonitorCall *call)
+{
+    KM_CLEANUP(km_secret_free) struct km_secret envelope = KM_SECRET_EMPTY;
+    struct km_error error = {0};
+    enum km_err err = km_admission_grant(call->data, conf->ca, conf->cluster, conf->master_keys,
+                                         &envelope, &error);
+
+    return send_result(channel, err, &error, &envelope);
+}
+
 static bool check_restart(struct km_ipc_channel *channel)
 {
     struct km_error error = {0};
@@ -300,6 +311,8 @@ static void serve_network(void *arg, struct km_ipc_channel *channel)
         send_tls_key(channel);
     else if (call->op == KMH__MONITOR_CALL__OP__PROTECT_TLS_KEY)
         protect_tls_key(channel);
+    else if (call->op == KMH__MONITOR_CALL__OP__CHANGE_KEY && call->number == KM_KEY_STEP_ADMIT)
+        admit(channel, call);
     else if (call->op == KMH__MONITOR_CALL__OP__CHANGE_KEY)
         change_key(channel, call);
     else if (call->op == KMH__MONITOR_CALL__OP__CHECK_RESTART)

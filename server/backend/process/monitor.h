@@ -4,7 +4,8 @@
  * cannot allow a file that is replaced beside the master key. The monitor therefore starts the
  * child processes, opens a few configured files and resolves host names. It also keeps the storage
  * key, encrypts and decrypts the TLS key's file, and writes the master key's files in a rotation.
- * It runs the check that the server would work after a restart.
+ * It seals the master key for a new server that the CA has admitted, and runs the check that the
+ * server would work after a restart.
  */
 #pragma once
 
@@ -22,6 +23,7 @@ struct km_monitor_conf {
     char *cluster;
     char *master_keys[KM_KEY_FILES]; /* sources, which only the key process may open */
     const char *tls_key;             /* a path */
+    const char *ca;                  /* a path; its CAs admit new servers */
     const struct km_hsm_conf *hsm;   /* of the HSM process; NULL: none may start */
     const char *hsm_pin;             /* a source; NULL without an HSM */
     const char *const *readable;     /* files of the network process; ends with NULL */

@@ -48,6 +48,15 @@ struct km_recent_read {
 };
 
 /* Constant after km_service_new, except for the atomic and the locked fields. */
+/* The request of a machine that waits for the key sets, and the grant for it; see kmw.HsmRelay. */
+struct km_hsm_mail {
+    char server[KM_NAME_MAX + 1];
+    int64_t asked_ms; /* of km_now_ms, when that machine last asked */
+    ProtobufCBinaryData request;
+    ProtobufCBinaryData grant;
+};
+#define KM_HSM_MAIL_MAX 16
+
 struct km_service {
     struct km_service_conf conf;
     unsigned concurrency; /* for Reply.concurrency: the number of network threads */
@@ -96,6 +105,7 @@ struct km_service {
     struct km_recent_read recent_reads[KM_RECENT_READS_MAX]; /* a ring */
     size_t next_recent_read;
     struct km_keyset_report keyset_report;
-    void (*wake_keyset_job)(void *arg); /* does not block; NULL: there is no such job */
+    struct km_hsm_mail hsm_mail[KM_HSM_MAIL_MAX]; /* owns the bytes */
+    void (*wake_keyset_job)(void *arg);           /* does not block; NULL: there is no such job */
     void *wake_keyset_job_arg;
 };

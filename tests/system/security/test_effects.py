@@ -28,7 +28,7 @@ NEVER_NEED_VOTES = """
     token_create policy_get alert_list alert_clear identity_list
     identity_enroll identity_renew approval_list approval_approve approval_reject hsm_list
     hsm_adopt hsm_remove audit_heads audit_read audit_copy server_list cluster_status metrics
-    cluster_join cluster_transfer master_key_status backup_done hsm_survey hsm_check
+    cluster_join cluster_transfer master_key_status backup_done hsm_survey hsm_check hsm_relay
     identity_exchange secret_delete secret_annotate kmip_connect trash_list review_get review_finish
 """.split()
 

@@ -33,7 +33,7 @@ PERMITTED = {
         identity_list identity_invite identity_revoke kmip_admit
         approval_list approval_approve approval_reject""",
     "server": """token_list server_list key_list hsm_check hsm_survey hsm_list hsm_adopt hsm_remove
-        audit_copy review_get review_finish""",
+        hsm_relay cluster_join audit_copy review_get review_finish""",
     "auditor": """token_list server_list key_list key_show cluster_status master_key_status
         policy_get metrics alert_list audit_heads audit_read
         identity_list approval_list trash_list""",

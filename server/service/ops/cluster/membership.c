@@ -3,12 +3,14 @@
  * Adds, moves and removes servers, changes their roles and transfers leadership. These handlers
  * validate and audit a request; the replica or the state machine carries it out. They may block.
  *
- * A server can also be invited, and then joins by itself. The inviter seals the master key in the
- * invitation, under a key that is derived from that master key and a nonce. The cluster derives the
- * same key for the first holder of the invitation who asks. The nonce is always new, so inviting
- * again opens no earlier invitation, and no reply contains the master key.
+ * A server can also be invited, and then joins by itself. The inviter seals the invitation's
+ * secrets under a key that is derived from the master key and a nonce. The cluster gives that key
+ * to the inviter, and to the first holder of the invitation who asks. The nonce is always new, so
+ * inviting again opens no earlier invitation. That holder also gets the master key, in an envelope
+ * that only the invitation's secrets open (common/seal/admission.h).
  */
 
+#include "common/crypto/invitation.h"
 #include "common/util/duration.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
@@ -18,6 +20,7 @@
 #include "common/wire/tls.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/backend/keyring.h"
+#include "server/backend/router.h"
 #include "server/raft/replica.h"
 #include "server/service/call/caller.h"
 #include "server/service/call/op_table.h"
@@ -25,6 +28,7 @@
 #include "server/service/ops/operations.h"
 #include "server/store/store_approval.h"
 #include "server/store/store_identity.h"
+#include "server/store/store_table.h"
 
 #include <inttypes.h>
 #include <openssl/rand.h>
@@ -33,7 +37,7 @@
 
 #define SERVER_NAME_SIZE (KM_NAME_MAX + 32)
 #define DAY_S (24 * 3600)
-#define CLAIM_LEN 32
+#define ADMISSION_MAX 8192
 #define SEAL_KEY_LEN 32
 #define LAG_MAX 1000 /* log entries that a server may lack when it has caught up */
 
@@ -508,8 +512,11 @@ static void describe_invite(struct km_subject *subject)
     char duration[KM_DURATION_TEXT_MAX];
 
     subject->request = &in->server->base;
-    km_subject_say(subject, "invite a new %s",
-                   strcmp(in->server->role, "standby") == 0 ? "standby" : "voter");
+    if (strcmp(in->server->address, KM_SPARE_ADDRESS) == 0)
+        km_subject_say(subject, "invite the machine of a spare HSM");
+    else
+        km_subject_say(subject, "invite a new %s",
+                       strcmp(in->server->role, "standby") == 0 ? "standby" : "voter");
     describe_server(subject, in->server);
     km_subject_say(subject, "compare it with the key that `keymoot cluster invite` printed");
     km_subject_say(subject, "the invitation is valid for %s",
@@ -546,6 +553,19 @@ static enum km_flow execute_invite(struct km_call *call)
     return km_change_commit(call, &body.base);
 }
 
+/* Derives the key that seals the invitation with `nonce`. The call owns `*ret`. */
+static enum km_flow derive_seal_key(struct km_call *call, ProtobufCBinaryData nonce,
+                                    ProtobufCBinaryData *ret)
+{
+    *ret = km_bytes(km_call_alloc(call, SEAL_KEY_LEN, 1), SEAL_KEY_LEN);
+    KM_CHECK_MEMORY(call, ret->data);
+
+    return km_call_backend(call,
+                           km_backend_mac(call->service->backend, KM_INVITATION_PURPOSE,
+                                          KM_MAC_CURRENT, nonce.data, nonce.len, ret->data),
+                           NULL);
+}
+
 /* A retry does not run execute_invite, so the certificate that is sent is issued here. */
 static enum km_flow reply_invite(struct km_call *call, const Kml__Result *result)
 {
@@ -557,6 +577,7 @@ static enum km_flow reply_invite(struct km_call *call, const Kml__Result *result
     Kmw__ClusterInviteReply out = KMW__CLUSTER_INVITE_REPLY__INIT;
 
     out.nonce = result->ids[0];
+    KM_STEP(derive_seal_key(call, out.nonce, &out.seal_key));
     KM_STEP(certify(call, &holder, &out.certificate));
 
     return km_call_reply(call, &out.base);
@@ -576,20 +597,50 @@ struct join {
 
 static enum km_flow parse_join(struct km_call *call)
 {
-    if (call->in->cluster_join->claim.len != CLAIM_LEN)
+    if (call->in->cluster_join->claim.len != KM_CLAIM_LEN)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a claim has 32 bytes");
+    if (call->in->cluster_join->admission.len > ADMISSION_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "an admission must not exceed 8 KiB");
 
     km_call_audit_text(call, "step", call->in->cluster_join->is_ready ? "add" : "claim");
     return KM_FLOW_CONTINUE;
 }
 
+/* A server that asks for its role acts for the holder of its invitation, once that is claimed.
+ * Returns a copy, or NULL. */
+static Kml__ServerInvitation *find_own_invitation(struct km_call *call)
+{
+    struct km_store *store = call->service->store;
+    const struct km_identity *caller = call->identity;
+    Kml__Credential holder = KML__CREDENTIAL__INIT;
+    struct km_member invited;
+    KM_CLEANUP(km_message_freep)
+    Kml__ServerInvitation *record =
+        km_store_table_get(store, KM_TABLE_SERVER_INVITATIONS, caller->name, strlen(caller->name));
+
+    if (!call->in->cluster_join->is_ready || !record || !record->invitation ||
+        record->invitation->used_by.len == 0 ||
+        km_member_unpack(record->address, &invited) != KM_OK ||
+        memcmp(invited.first_key, caller->tls_key, KM_TLS_KEY_LEN) != 0)
+        return NULL;
+
+    holder.who = KM_JOINING_WHO;
+    holder.key = record->invitation->key;
+    holder.is_enrolled = true;
+    return km_store_server_invitation(store, &holder);
+}
+
 static enum km_flow read_invitation(struct km_call *call, struct join *join)
 {
     Kml__Credential caller = km_credential_of(call->identity);
-    Kml__ServerInvitation *record = km_store_server_invitation(call->service->store, &caller);
+    Kml__ServerInvitation *record = call->identity->role == KM_ROLE_SERVER
+                                        ? find_own_invitation(call)
+                                        : km_store_server_invitation(call->service->store, &caller);
 
     if (!record)
-        return km_call_rv(call, CKR_ACTION_PROHIBITED, "joining requires a server's invitation");
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "joining requires a server's invitation that is still valid" KM_REMEDY
+                          "run `keymoot cluster join` with a new one");
 
     if (!km_call_own_message(call, &record->base) ||
         km_member_unpack(record->address, &join->invited) != KM_OK)
@@ -605,7 +656,7 @@ static enum km_flow claim(struct km_call *call, struct join *join)
 {
     uint8_t hash[KM_SHA256_LEN];
 
-    km_sha256(call->in->cluster_join->claim.data, CLAIM_LEN, hash);
+    km_sha256(call->in->cluster_join->claim.data, KM_CLAIM_LEN, hash);
     if (join->record->invitation->used_by.len == 0) {
         Kml__ServerClaim body = KML__SERVER_CLAIM__INIT;
 
@@ -624,24 +675,40 @@ static enum km_flow claim(struct km_call *call, struct join *join)
     return KM_FLOW_CONTINUE;
 }
 
-static enum km_flow reply_with_seal_key(struct km_call *call, struct join *join)
+static bool is_spare(const struct join *join)
 {
-    struct km_backend *backend = call->service->backend;
-    ProtobufCBinaryData nonce = join->record->nonce;
+    return strcmp(join->invited.address, KM_SPARE_ADDRESS) == 0;
+}
+
+/* Has the monitor answer the request's admission. The call owns `*ret`. */
+static enum km_flow seal_master_key(struct km_call *call, ProtobufCBinaryData *ret)
+{
+    const struct km_master_key_ops *ops = km_router_builtin(call->service->backend)->master_key_ops;
+    KM_CLEANUP(km_secret_free) struct km_secret envelope = KM_SECRET_EMPTY;
+    struct km_error error = {0};
+
+    if (!ops->step)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, "this server has no master key file");
+    if (ops->step(KM_KEY_STEP_ADMIT, call->in->cluster_join->admission, &envelope, &error) != KM_OK)
+        return km_call_error(call, CKR_FUNCTION_FAILED, &error);
+
+    *ret = km_bytes(km_call_copy(call, envelope.data, envelope.len), envelope.len);
+    return ret->data ? KM_FLOW_CONTINUE : km_call_no_memory(call);
+}
+
+static enum km_flow reply_with_keys(struct km_call *call, struct join *join)
+{
     Kmw__ClusterJoinReply out = KMW__CLUSTER_JOIN_REPLY__INIT;
     Kmw__Server **list =
         km_call_alloc_messages(call, &kmw__server__descriptor, join->members.status.n_members);
-    uint8_t *key = km_call_alloc(call, SEAL_KEY_LEN, 1);
 
-    KM_CHECK_MEMORY(call, list && key);
+    KM_CHECK_MEMORY(call, list);
 
-    KM_STEP(km_call_backend(
-        call,
-        km_backend_mac(backend, KM_INVITATION_PURPOSE, KM_MAC_CURRENT, nonce.data, nonce.len, key),
-        NULL));
+    KM_STEP(derive_seal_key(call, join->record->nonce, &out.seal_key));
+    if (call->in->cluster_join->admission.len > 0)
+        KM_STEP(seal_master_key(call, &out.envelope));
 
     out.id = join->invited.id;
-    out.seal_key = km_bytes(key, SEAL_KEY_LEN);
     out.members = list;
     out.n_members = join->members.status.n_members;
 
@@ -701,6 +768,7 @@ static enum km_flow add_invited(struct km_call *call, struct join *join)
 
 static enum km_flow execute_join(struct km_call *call)
 {
+    const Kmw__ClusterJoin *in = call->in->cluster_join;
     struct join *join = km_call_alloc(call, 1, sizeof(*join));
 
     KM_CHECK_MEMORY(call, join);
@@ -709,13 +777,16 @@ static enum km_flow execute_join(struct km_call *call)
     km_call_audit_text(call, "name", join->record->name);
     km_call_audit_text(call, "invited_by", join->record->invitation->inviter->who);
 
+    if (is_spare(join) && (in->is_ready || in->admission.len > 0))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "a spare HSM's machine gets neither a role nor the master key");
+
     KM_STEP(claim(call, join));
     km_call_audit_number(call, "id", join->invited.id);
 
     km_replica_status(call->service->replica, &join->members.status, join->members.list,
                       KM_REPLICA_MEMBERS_MAX);
-    return call->in->cluster_join->is_ready ? add_invited(call, join)
-                                            : reply_with_seal_key(call, join);
+    return in->is_ready ? add_invited(call, join) : reply_with_keys(call, join);
 }
 
 KM_DEFINE_OP(km_op_cluster_join, km_effects_of_operation, .parse = parse_join,
