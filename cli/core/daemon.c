@@ -40,6 +40,21 @@ enum cli_exit cli_exec_admin(void)
                           program, reason);
 }
 
+enum cli_exit cli_run_admin(const char *const *arguments)
+{
+    struct km_error error = {0};
+    pid_t pid = km_program_spawn(arguments, (struct km_streams){.out = STDERR_FILENO}, &error);
+
+    if (pid < 0)
+        return cli_fail(CLI_FAILED, &error);
+    if (km_program_wait(pid) != 0)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "`keymoot %s %s` has failed" KM_REMEDY
+                              "fix the cause and repeat this command",
+                              arguments[1], arguments[2]);
+    return CLI_OK;
+}
+
 /* server.conf names a library to load, so nobody else may have been able to put it there. */
 static bool find_config_above(const char *key_path, char ret[PATH_MAX])
 {

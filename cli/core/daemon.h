@@ -21,6 +21,10 @@
  * failure. */
 enum cli_exit cli_exec_admin(void);
 
+/* Runs keymoot-admin as a step of this command, with its output on standard error. Logs a failure.
+ */
+enum cli_exit cli_run_admin(const char *const *arguments);
+
 /* Lets this process use key files that are encrypted under the HSM of the server.conf
  * `config`. If that is NULL, it is the one above the directory of `key_path`, as `cluster create`
  * writes them, or else that of an earlier call or the installed one. */

@@ -9,6 +9,7 @@
 #include "cli/doctor/doctor.h"
 
 #include "cli/setup/setup.h"
+#include "common/crypto/invitation.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/quote.h"
 #include "common/wire/hsm_count.h"
@@ -30,9 +31,14 @@
 
 static bool is_joining(const struct doctor *doctor)
 {
+    const char *data_dir = doctor->views[DOCTOR_SERVER].data_dir;
     char path[PATH_MAX];
 
-    return access(doctor_path(doctor, SETUP_PENDING_CLAIM, path), F_OK) == 0;
+    if (access(doctor_path(doctor, SETUP_PENDING_CLAIM, path), F_OK) == 0)
+        return true;
+
+    snprintf(path, sizeof(path), "%s/" KM_PENDING_JOIN, data_dir ? data_dir : "");
+    return data_dir && access(path, F_OK) == 0;
 }
 
 /* --- reachability --- */

@@ -14,7 +14,7 @@
 #include "common/util/log.h"
 #include "common/util/text.h"
 #include "common/util/try.h"
-#include "common/seal/seal.h"
+#include "common/seal/admission.h"
 
 #include <byteswap.h>
 #include <errno.h>
@@ -121,14 +121,14 @@ static enum km_err create_pending_key(const char *path, char *passphrase, EVP_PK
 }
 
 enum cli_exit invitation_draft_pending_key(const struct invitation_draft *draft,
-                                           const struct km_secret *master_key, EVP_PKEY **ret)
+                                           const struct km_secret *secret, EVP_PKEY **ret)
 {
     char passphrase[KM_HEX_SIZE(KM_MASTER_KEY_LEN)] = "";
     struct km_error error = {0};
     enum km_err err = KM_OK;
 
-    if (master_key)
-        km_hex_encode(master_key->data, master_key->len, passphrase, sizeof(passphrase));
+    if (secret)
+        km_hex_encode(secret->data, secret->len, passphrase, sizeof(passphrase));
 
     *ret = read_pending_key(draft->pending, passphrase);
     if (!*ret)
@@ -370,13 +370,15 @@ BIO *client_settings_format(const struct client_settings *settings)
 /* --- the secrets in a server's invitation --- */
 
 /* Derives the key that a server's back end derives for the invitation's holder. */
-static enum km_err derive_key(const struct km_algorithms *crypto,
-                              const struct km_secret *master_key, ProtobufCBinaryData nonce,
+static enum km_err derive_key(const struct km_secret *master_key, ProtobufCBinaryData nonce,
                               struct km_secret *ret)
 {
+    KM_CLEANUP(km_algorithms_close) struct km_algorithms crypto = {0};
+
+    KM_TRY(km_algorithms_open(&crypto));
     KM_TRY(km_secret_new(ret, KM_MASTER_KEY_LEN));
 
-    EVP_MAC_CTX *mac = km_seal_new_mac(crypto, master_key, KM_INVITATION_PURPOSE);
+    EVP_MAC_CTX *mac = km_seal_new_mac(&crypto, master_key, KM_INVITATION_PURPOSE);
     bool is_done = mac && EVP_MAC_update(mac, nonce.data, nonce.len) == 1 &&
                    EVP_MAC_final(mac, ret->data, &(size_t){0}, ret->len) == 1;
 
@@ -384,36 +386,8 @@ static enum km_err derive_key(const struct km_algorithms *crypto,
     return is_done ? KM_OK : KM_ERR_CRYPTO;
 }
 
-static enum km_err seal(Kmw__InvitationFile *file, ProtobufCBinaryData nonce,
-                        const struct km_secret *master_key, ProtobufCBinaryData tls_key)
-{
-    KM_CLEANUP(km_algorithms_close) struct km_algorithms crypto = {0};
-    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
-    KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
-
-    KM_TRY(km_algorithms_open(&crypto));
-    KM_TRY(derive_key(&crypto, master_key, nonce, &key));
-
-    KM_TRY(km_secret_new(&content, KM_MASTER_KEY_LEN + tls_key.len));
-    memcpy(content.data, master_key->data, KM_MASTER_KEY_LEN);
-    memcpy(content.data + KM_MASTER_KEY_LEN, tls_key.data, tls_key.len);
-    return km_seal(&crypto, &(struct km_master_key){.secret = key}, &file->server_certificate,
-                   &content, &file->sealed);
-}
-
-enum cli_exit invitation_seal(Kmw__InvitationFile *file, ProtobufCBinaryData nonce,
-                              const struct km_secret *master_key, EVP_PKEY *tls_key)
-{
-    KM_CLEANUP(km_bio_freep) BIO *pem = identity_key_pem(tls_key);
-
-    enum km_err err = seal(file, nonce, master_key, identity_bio_bytes(pem));
-    if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot seal the invitation: %s", km_err_text(err));
-    return CLI_OK;
-}
-
-static enum km_err unseal(const Kmw__InvitationFile *file, ProtobufCBinaryData seal_key,
-                          struct km_secret *ret_master_key, struct km_secret *ret_tls_key)
+static enum km_err seal(Kmw__InvitationFile *file, ProtobufCBinaryData seal_key,
+                        const struct km_secret *first, ProtobufCBinaryData tls_key)
 {
     KM_CLEANUP(km_algorithms_close) struct km_algorithms crypto = {0};
     KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
@@ -421,20 +395,68 @@ static enum km_err unseal(const Kmw__InvitationFile *file, ProtobufCBinaryData s
 
     KM_TRY(km_secret_new_from(&key, seal_key.data, seal_key.len));
     KM_TRY(km_algorithms_open(&crypto));
+
+    KM_TRY(km_secret_new(&content, KM_MASTER_KEY_LEN + tls_key.len));
+    memcpy(content.data, first->data, KM_MASTER_KEY_LEN);
+    memcpy(content.data + KM_MASTER_KEY_LEN, tls_key.data, tls_key.len);
+    return km_seal(&crypto, &(struct km_master_key){.secret = key}, &file->server_certificate,
+                   &content, &file->sealed);
+}
+
+static enum cli_exit refuse_sealing(enum km_err err)
+{
+    return KM_LOG_FAILURE(CLI_FAILED, "cannot seal the invitation: %s", km_err_text(err));
+}
+
+enum cli_exit invitation_seal(Kmw__InvitationFile *file, ProtobufCBinaryData seal_key,
+                              const struct km_secret *key, EVP_PKEY *tls_key)
+{
+    KM_CLEANUP(km_bio_freep) BIO *pem = identity_key_pem(tls_key);
+    enum km_err err = seal(file, seal_key, key, identity_bio_bytes(pem));
+
+    return err ? refuse_sealing(err) : CLI_OK;
+}
+
+enum cli_exit invitation_seal_master_key(Kmw__InvitationFile *file, ProtobufCBinaryData nonce,
+                                         const struct km_secret *master_key, EVP_PKEY *tls_key)
+{
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
+    enum km_err err = derive_key(master_key, nonce, &key);
+
+    if (err)
+        return refuse_sealing(err);
+    return invitation_seal(file, km_bytes(key.data, key.len), master_key, tls_key);
+}
+
+static enum km_err unseal(const Kmw__InvitationFile *file, const Kmw__ClusterJoinReply *reply,
+                          struct km_secret *ret_master_key, struct km_secret *ret_tls_key)
+{
+    KM_CLEANUP(km_algorithms_close) struct km_algorithms crypto = {0};
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
+
+    KM_TRY(km_secret_new_from(&key, reply->seal_key.data, reply->seal_key.len));
+    KM_TRY(km_algorithms_open(&crypto));
     KM_TRY(km_unseal(&crypto, &(struct km_master_key){.secret = key}, &file->server_certificate,
                      &file->sealed, &content));
     if (content.len <= KM_MASTER_KEY_LEN)
         return KM_ERR_CORRUPT;
 
-    KM_TRY(km_secret_new_from(ret_master_key, content.data, KM_MASTER_KEY_LEN));
-    return km_secret_new_from(ret_tls_key, content.data + KM_MASTER_KEY_LEN,
-                              content.len - KM_MASTER_KEY_LEN);
+    KM_TRY(km_secret_new_from(ret_tls_key, content.data + KM_MASTER_KEY_LEN,
+                              content.len - KM_MASTER_KEY_LEN));
+    km_secret_shrink(&content, KM_MASTER_KEY_LEN);
+
+    if (ret_master_key && file->admission.len > 0)
+        return km_admission_open(file->admission, &content, reply->envelope, ret_master_key);
+    if (ret_master_key)
+        *ret_master_key = km_secret_take(&content);
+    return KM_OK;
 }
 
-enum cli_exit invitation_unseal(const Kmw__InvitationFile *file, ProtobufCBinaryData seal_key,
+enum cli_exit invitation_unseal(const Kmw__InvitationFile *file, const Kmw__ClusterJoinReply *reply,
                                 struct km_secret *ret_master_key, struct km_secret *ret_tls_key)
 {
-    enum km_err err = unseal(file, seal_key, ret_master_key, ret_tls_key);
+    enum km_err err = unseal(file, reply, ret_master_key, ret_tls_key);
 
     if (err == KM_ERR_NOMEM)
         return KM_LOG_FAILURE(CLI_FAILED, KM_SECRET_NO_MEMORY);

@@ -46,9 +46,9 @@ enum cli_exit invitation_draft_open(struct invitation_draft *draft, const char *
 
 /* Returns a new private key, or the same one as in an earlier run that wrote no invitation. Free it
  * with EVP_PKEY_free. A server's key outlasts its invitation, so its file is encrypted under
- * `master_key`, which is NULL for an application. */
+ * `secret`, of 32 bytes, which is NULL for an application. */
 enum cli_exit invitation_draft_pending_key(const struct invitation_draft *draft,
-                                           const struct km_secret *master_key, EVP_PKEY **ret);
+                                           const struct km_secret *secret, EVP_PKEY **ret);
 
 /* Adds the holder's certificate and key and the cluster's servers, and writes the invitation. */
 enum cli_exit invitation_draft_write(struct invitation_draft *draft, X509 *cert, EVP_PKEY *key);
@@ -115,12 +115,18 @@ BIO *client_settings_format(const struct client_settings *settings);
 
 /* --- the secrets in a server's invitation --- */
 
-/* Seals `master_key` and `tls_key` under the key for `nonce`, and binds them to
- * file->server_certificate. The caller frees file->sealed.data. */
-enum cli_exit invitation_seal(Kmw__InvitationFile *file, ProtobufCBinaryData nonce,
-                              const struct km_secret *master_key, EVP_PKEY *tls_key);
+/* Seals `key` and `tls_key` under the cluster's `seal_key`, and binds them to
+ * file->server_certificate. `key` is the recipient of file->admission, or without that the master
+ * key. The caller frees file->sealed.data. */
+enum cli_exit invitation_seal(Kmw__InvitationFile *file, ProtobufCBinaryData seal_key,
+                              const struct km_secret *key, EVP_PKEY *tls_key);
 
-/* Opens file->sealed with the key that the cluster has released. `ret_tls_key` is PEM text. The
- * caller frees both secrets, also after a failure. */
-enum cli_exit invitation_unseal(const Kmw__InvitationFile *file, ProtobufCBinaryData seal_key,
+/* As invitation_seal for the master key, which also yields the seal's key for `nonce`. */
+enum cli_exit invitation_seal_master_key(Kmw__InvitationFile *file, ProtobufCBinaryData nonce,
+                                         const struct km_secret *master_key, EVP_PKEY *tls_key);
+
+/* Opens the invitation's secrets with what the cluster has released in `reply`. `ret_tls_key` is
+ * PEM text. `ret_master_key` is NULL for a spare HSM. The caller frees both secrets, also after a
+ * failure. */
+enum cli_exit invitation_unseal(const Kmw__InvitationFile *file, const Kmw__ClusterJoinReply *reply,
                                 struct km_secret *ret_master_key, struct km_secret *ret_tls_key);

@@ -213,7 +213,7 @@ void founder_add_contexts(const struct setup *setup)
     }
 }
 
-static void print_advice(const struct setup *setup)
+static void print_advice(const struct setup *setup, bool has_key_set)
 {
     km_print(stdout, "\nSet up backups (docs/guides/back-up.md). They include the master key, "
                      "without which the keys are lost.\n");
@@ -237,13 +237,13 @@ static void print_advice(const struct setup *setup)
                  "Then run `keymoot doctor`, which says how to take the CA's key in %s off this "
                  "machine. Until then, a thief of this disk can take over the cluster.\n",
                  setup_path(setup, "admin").text);
-    if (setup->needs_key_set)
+    if (setup->needs_key_set && !has_key_set)
         km_print(stdout,
                  "Create the HSM's first key set with `keymoot hsm init --server-config %s`.\n",
                  KM_SHELL_WORD(setup_path(setup, "server.conf").text));
 }
 
-static enum cli_exit create(struct setup *setup)
+static enum cli_exit create(struct setup *setup, bool creates_key_set)
 {
     struct setup_path config = setup_path(setup, "admin/operator.conf");
     bool is_started = false;
@@ -255,9 +255,13 @@ static enum cli_exit create(struct setup *setup)
                               "use another machine or --dir",
                               setup->self->name, setup->cluster);
 
+    if (creates_key_set)
+        KM_TRY(setup_require_key_set(setup, "--hsm-init"));
     if (!setup->has_conf)
         KM_TRY(create_files(setup));
     KM_TRY(founder_protect_administrators(setup));
+    if (creates_key_set)
+        KM_TRY(setup_run_ceremony(setup, "init", NULL /* option */));
     KM_TRY(setup_start(setup, &is_started));
     if (is_started && km_file_exists(config.text))
         KM_TRY(setup_await_serving(setup, config.text, &n_members));
@@ -266,7 +270,7 @@ static enum cli_exit create(struct setup *setup)
     if (n_members > 0)
         printf("Server %s serves at %s.\n", setup->self->name, setup->self->address);
     founder_add_contexts(setup);
-    print_advice(setup);
+    print_advice(setup, creates_key_set);
     return CLI_OK;
 }
 
@@ -275,10 +279,13 @@ enum cli_exit cli_cluster_create(void)
     KM_CLEANUP(setup_close) struct setup setup = {0};
     struct member_options member = {0};
     const char *cluster = NULL;
+    bool creates_key_set = false;
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &cluster, "CLUSTER", .help = "name of the new cluster",
          .is_required = true},
         MEMBER_OPTIONS(&member, "server", true),
+        {"hsm-init", KM_OPT_FLAG, &creates_key_set, NULL,
+         .help = "also generate the first key set in the HSM, as `keymoot hsm init` does"},
         SETUP_OPTIONS(&setup.options),
         {0},
     };
@@ -302,5 +309,5 @@ enum cli_exit cli_cluster_create(void)
                               cluster);
 
     KM_TRY(setup_open(&setup, cluster, &server));
-    return create(&setup);
+    return create(&setup, creates_key_set);
 }

@@ -123,6 +123,8 @@ static BIO *format_conf(const struct setup *setup, Kmw__Server *const *members, 
 
     km_check_allocation(text != NULL);
     append(text, "# Written by keymoot. The sample server.conf describes all settings.\n");
+    if (setup->is_spare)
+        append(text, "# For `keymoot hsm` and `keymoot backup verify`. No server runs here.\n");
     append_setting(text, "cluster", setup->cluster);
     append_setting(text, "name", self->name);
     append(text, "id = %" PRIu64 "\n", self->id);
@@ -287,7 +289,7 @@ static enum cli_exit check_existing_protection(const struct setup *setup, const 
 
 static enum cli_exit check_existing_conf(struct setup *setup)
 {
-    struct setup_path path = setup_path(setup, "server.conf");
+    struct setup_path path = setup_path(setup, setup->conf_name);
     Kmw__Server *self = setup->self;
     KM_CLEANUP(km_server_conf_fini) struct km_server_conf conf = {0};
     struct km_error error = {0};
@@ -317,9 +319,10 @@ static enum cli_exit check_existing_conf(struct setup *setup)
     self->id = conf.id;
     setup->needs_key_set = km_conf_hsm_holds_keys(&conf.hsm);
     snprintf(setup->listen_address, SETUP_ADDRESS_SIZE, "%s", conf.listen_address);
+    snprintf(setup->data_dir, sizeof(setup->data_dir), "%s", conf.data_dir);
 
-    KM_TRY(choose_protection(setup, "server.conf", conf.hsm.is_there));
-    return check_existing_protection(setup, conf.master_key);
+    KM_TRY(choose_protection(setup, setup->conf_name, conf.hsm.is_there));
+    return setup->is_spare ? CLI_OK : check_existing_protection(setup, conf.master_key);
 }
 
 /* --- directories and files --- */
@@ -456,6 +459,8 @@ enum cli_exit setup_open(struct setup *setup, const char *cluster, Kmw__Server *
 
     setup->cluster = cluster;
     setup->self = self;
+    setup->is_spare = strcmp(self->address, KM_SPARE_ADDRESS) == 0;
+    setup->conf_name = setup->is_spare ? "spare.conf" : "server.conf";
     if (setup->options.timeout_s == 0)
         setup->options.timeout_s = TIMEOUT_S;
 
@@ -464,14 +469,21 @@ enum cli_exit setup_open(struct setup *setup, const char *cluster, Kmw__Server *
     KM_TRY(choose_user(setup));
     KM_TRY(setup_choose_listen_addresses(setup));
 
-    setup->has_conf = setup_has_file(setup, "server.conf");
+    if (setup->is_spare && setup_has_file(setup, "server.conf"))
+        return KM_LOG_FAILURE(CLI_CONFLICT,
+                              "%s shows that this machine is a server" KM_REMEDY
+                              "a spare HSM must outlast the servers, so use another machine",
+                              setup_path(setup, "server.conf").text);
+
+    setup->has_conf = setup_has_file(setup, setup->conf_name);
     if (setup->has_conf)
         return check_existing_conf(setup);
 
     KM_TRY(check_settings(setup));
     KM_TRY(choose_protection(setup, SETUP_PENDING_CONF, has_hsm(&setup->options)));
     KM_TRY(check_data_dir(setup));
-    KM_TRY(setup_check_ports(setup));
+    if (!setup->is_spare)
+        KM_TRY(setup_check_ports(setup));
     if (pin_file && pin_read("HSM's user PIN", pin_file, &setup->hsm_pin, &error) != KM_OK)
         return cli_fail_in(CLI_FAILED, &error, "--hsm-pin-file");
 
@@ -595,7 +607,7 @@ static enum km_err store_tls_key(struct setup *setup, const char *master_key_pat
 {
     struct km_storage_key storage;
 
-    if (setup->is_restore)
+    if (setup->is_restore || setup->is_spare)
         KM_TRY(km_storage_key_new(setup->protection, &storage, error));
     else
         KM_TRY(km_master_key_file_storage(master_key_path, &storage, error));
@@ -624,7 +636,7 @@ enum cli_exit setup_store_keys(struct setup *setup)
     struct setup_path path = setup_path(setup, "server/master.key");
     struct km_error error = {0};
 
-    if (!setup->is_restore)
+    if (!setup->is_restore && !setup->is_spare)
         KM_TRY(setup_store_master_key(setup));
     return store_tls_key(setup, path.text, &error) ? advise_repetition(&error) : CLI_OK;
 }
@@ -647,14 +659,15 @@ enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, siz
         return advise_repetition(&error);
     KM_TRY(setup_store_keys(setup));
 
-    if (!setup->is_restore && !km_program_run(init)) {
+    if (!setup->is_restore && !setup->is_spare && !km_program_run(init)) {
         km_error_set(&error, "cannot create the data directory %s", setup->data_dir);
         return advise_repetition(&error);
     }
-    if (km_file_rename(pending.text, setup_path(setup, "server.conf").text, &error) != KM_OK)
+    if (km_file_rename(pending.text, setup_path(setup, setup->conf_name).text, &error) != KM_OK)
         return advise_repetition(&error);
 
-    if (setup->is_restore) /* it reports the data and the master key itself */
+    /* A restore reports the data and the master key itself, and a spare has neither. */
+    if (setup->is_restore || setup->is_spare)
         return CLI_OK;
 
     printf("Set up server %s (%" PRIu64 ") of cluster %s.\n"
@@ -670,7 +683,7 @@ enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, siz
 enum cli_exit setup_update_members(const struct setup *setup, Kmw__Server *const *members,
                                    size_t n_members)
 {
-    struct setup_path path = setup_path(setup, "server.conf");
+    struct setup_path path = setup_path(setup, setup->conf_name);
     KM_CLEANUP(pki_file_close) struct pki_file file = {0};
     struct km_error error = {0};
 
@@ -700,4 +713,25 @@ enum cli_exit setup_update_members(const struct setup *setup, Kmw__Server *const
              "Updated [members] in %s. If the server is running and does not join, restart it.\n",
              path.text);
     return CLI_OK;
+}
+
+/* --- the key set --- */
+
+enum cli_exit setup_require_key_set(const struct setup *setup, const char *option)
+{
+    if (setup->needs_key_set)
+        return CLI_OK;
+    return KM_LOG_FAILURE(CLI_USAGE,
+                          "%s needs an HSM in wrap or native mode" KM_REMEDY
+                          "give --hsm-library, --hsm-token and --hsm-pin-file",
+                          option);
+}
+
+enum cli_exit setup_run_ceremony(const struct setup *setup, const char *command, const char *option)
+{
+    struct setup_path config = setup_path(setup, setup->conf_name);
+    const char *arguments[] = {KM_ADMIN_PROGRAM, "hsm",  command, "--server-config",
+                               config.text,      option, NULL};
+
+    return cli_run_admin(arguments);
 }

@@ -16,7 +16,7 @@
 /* Marks an unfinished run, and becomes server.conf at its end. */
 #define SETUP_PENDING_CONF "server.conf.pending"
 
-/* Exists until `cluster join` has finished. */
+/* Exists until `cluster join` has written its files. The claim then moves to KM_PENDING_JOIN. */
 #define SETUP_PENDING_CLAIM "server/claim.pending"
 
 #define SETUP_ADDRESS_SIZE 256
@@ -102,8 +102,10 @@ struct setup {
     struct setup_options options;
     const char *cluster;
     Kmw__Server *self;
-    bool has_conf;   /* server.conf existed at the start */
     bool is_restore; /* the master key and the data come after server.conf; set before setup_open */
+    bool is_spare;   /* `self` has KM_SPARE_ADDRESS, and gets neither master key nor data */
+    const char *conf_name; /* server.conf, or spare.conf in its place */
+    bool has_conf;         /* that file existed at the start */
     char dir[PATH_MAX];
     char data_dir[PATH_MAX];
     char listen_address[SETUP_ADDRESS_SIZE];
@@ -181,6 +183,13 @@ enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, siz
 /* Replaces [members] in an existing server.conf. A joining server accepts only those peers. */
 enum cli_exit setup_update_members(const struct setup *setup, Kmw__Server *const *members,
                                    size_t n_members);
+
+/* Runs `keymoot hsm COMMAND [OPTION]` for this machine, with its output on standard error. */
+enum cli_exit setup_run_ceremony(const struct setup *setup, const char *command,
+                                 const char *option);
+
+/* For an `option` that creates or copies a key set: checks that the settings need one. */
+enum cli_exit setup_require_key_set(const struct setup *setup, const char *option);
 
 /* --- start.c --- */
 

@@ -127,6 +127,8 @@ enum cli_exit setup_choose_listen_addresses(struct setup *setup)
 
     if (numeric)
         freeaddrinfo(numeric);
+    else if (setup->is_spare)
+        host = NULL;
     else if (!host && strncmp(self->address, "localhost:", strlen("localhost:")) != 0)
         host = try_address("[::]:0", false /* connects */) == 0 ? "::" : "0.0.0.0";
 

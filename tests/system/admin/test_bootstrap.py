@@ -96,7 +96,9 @@ class FirstDeployment(BootstrapTest):
         self.assert_fails(self.try_join(self.b, earlier), "the master key was replaced")
         self.assert_fails(self.try_invite(self.b, "--master-key", old), "not the cluster's")
         self.join(self.b, self.invite(self.b, "--master-key", new))
-        self.assertEqual(master_key_of(self.b).strip(), new.read_text().strip())
+        self.join(self.c, self.invite(self.c))
+        for server in self.b, self.c:
+            self.assertEqual(master_key_of(server).strip(), new.read_text().strip())
 
 
 class Mistakes(BootstrapTest):
@@ -227,23 +229,32 @@ class Interruptions(BootstrapTest):
         expected = {"a": (1, "voter"), "b": (2, "standby"), "c": (3, "voter")}
         self.assertEqual(self.members(), expected)
 
-    def test_a_join_does_not_wait_for_a_server_that_nobody_starts(self):
-        def pipeline():
-            invitation = succeeded(self.try_invite(self.b, "--out", "-")).stdout
-            return self.keymoot("cluster", "join", "-", *self.machine(self.b), stdin=invitation)
+    def test_a_server_that_starts_later_completes_its_join(self):
+        def join(invitation):
+            process = self.keymoot("cluster", "join", invitation, *self.machine(self.b))
+            return succeeded(process).stdout
 
         self.create()
-        self.assert_fails(pipeline(), "start it, and repeat this command")
+        first = self.invite(self.b)
+        self.assertIn("joins by itself", join(first))
+        self.assertIn("joins by itself", join(first))
+        second = self.invite(self.b)
+        self.assertIn("joins by itself", join(second))
+        self.assertEqual(self.members(), {"a": (1, "voter")})
+
         self.b.start()
-        self.assertIn("is a voter", succeeded(pipeline()).stdout)
+        wait_until(lambda: not list(self.b.directory.rglob("*pending*")), "it has joined")
+        self.assertEqual(self.members()["b"], (2, "voter"))
+        self.assertIn("has joined already", join(second))
 
     def test_a_new_invitation_completes_an_unfinished_join(self):
         self.create()
         self.assert_fails(self.try_join(self.b, self.invite(self.b)), "is not running")
         self.join(self.c, self.invite(self.c))
 
+        invitation = self.invite(self.b)
         self.b.start()
-        self.join(self.b, self.invite(self.b))
+        self.join(self.b, invitation)
         self.assertEqual(self.members(), {"a": (1, "voter"), "b": (2, "voter"), "c": (3, "voter")})
 
         self.b.stop()
@@ -280,12 +291,14 @@ class Interruptions(BootstrapTest):
         succeeded(self.administer("operator", "cluster", "invite", "b", "--withdraw"))
 
         self.b.start()
-        refused = self.keymoot("cluster", "join", invitation, *self.machine(self.b))
+        patient = ["--timeout", str(TIMEOUT_S)]
+        refused = self.keymoot("cluster", "join", invitation, *self.machine(self.b), *patient)
         user = self.cluster.new_token()
         key = user.generate_aes()
         succeeded(self.administer("operator", *advised(refused.stderr, "cluster add")))
         self.assert_ok(self.cluster.connect(token=user.token, server=self.b).login().encrypt(key))
         self.assertEqual(self.members()["b"], (2, "voter"))
+        wait_until(lambda: not list(self.b.directory.rglob("*pending*")), "it stops asking")
 
 
 class Attacks(BootstrapTest):
@@ -336,7 +349,7 @@ class Attacks(BootstrapTest):
         own = [(self.a.directory / f"server/server.{end}").read_bytes() for end in ("crt", "key")]
         for client, expected in (
             (self.cluster.operator(), "FUNCTION_REJECTED"),
-            (connect_with(self.cluster, *own), "FUNCTION_REJECTED"),
+            (connect_with(self.cluster, *own), "ACTION_PROHIBITED"),
             (self.cluster.connect("client/server-invitation"), "ACTION_PROHIBITED"),
         ):
             self.assert_refused(client.call(cluster_join={"claim": CLAIM}), expected)

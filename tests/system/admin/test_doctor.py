@@ -612,8 +612,8 @@ class Zones(DoctorTest):
 class UnfinishedJoin(BootstrapTest):
     def test_the_remedy_is_to_repeat_it(self):
         self.create()
-        invitation = self.invite(self.b)
-        self.try_join(self.b, invitation)
+        self.try_join(self.b, self.invite(self.b))
+        invitation = self.invite(self.b)  # the server cannot finish with the withdrawn one
         self.b.start()
 
         def report():

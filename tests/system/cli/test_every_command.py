@@ -353,6 +353,7 @@ class Walk:
         self.step(f"cluster invite {where} {keys} --standby {OPERATOR}", 'file="d.invitation"')
         self.step(f"cluster join d.invitation --dir d {machine} --timeout 1", "id=4", status=3)
         new.start()
+        machine += " --timeout 60"
         self.step(f"cluster join d.invitation --dir d {machine}", 'role="standby" members=4')
 
         addresses = f"--address {self.host}:6404 --peer {self.host}:6454"
