@@ -13,6 +13,7 @@ import pytest
 
 from fixture.environment import BUILD, SOURCE
 from fixture.guide import FINGERPRINT, Result, host_steps, tarball_commands
+from fixture.keyset import typing_fingerprint
 
 STEPS = host_steps(
     "guides/install.md",
@@ -109,11 +110,16 @@ mknod -m 600 /dev/tpmrm0 c 10 200 && mkdir /run/systemd/system/keymootd.service.
 
 
 def on_host(host, command):
+    host = "a" if host == "laptop" else host  # it has an operator's files and the CA's
     prefix = ["bash", "-c", '. "$0" && host_run "$@"', SOURCE / "tests/system/deploy/hosts.sh"]
     return [*prefix, host, "bash", "-c", SHELL + command]
 
 
 def run(host, command, stdin=""):
+    if "--sponsor" in command:
+        process = typing_fingerprint(on_host(host, command))
+        return Result(process.returncode, process.stdout)
+
     process = subprocess.run(
         on_host(host, command),
         input=stdin,
