@@ -145,10 +145,36 @@ bool km_read_actions(struct km_parser *parser, const struct km_node *node, void 
     return km_read_each(parser, node, add_action, ret);
 }
 
+/* What common jobs need. Only `allow` takes these, because forbidding a job's actions would also
+ * stop other jobs. */
+#define BIT(name) KM_ACTION_BIT(KM_ACTION_##name)
+#define JOBS_LEVEL 5
+
+static const struct job {
+    const char *name;
+    uint64_t actions;
+} jobs[] = {
+    {"manage-keys",
+     BIT(CREATE) | BIT(IMPORT) | BIT(MODIFY) | BIT(ROTATE) | BIT(REVOKE) | BIT(DESTROY)},
+    {"renew-certificates",
+     BIT(SIGN) | BIT(IMPORT) | BIT(MODIFY) | BIT(ROTATE) | BIT(REVOKE) | BIT(DESTROY)},
+    {"read-secrets", BIT(EXPORT)},
+    {"write-secrets", BIT(CREATE) | BIT(MODIFY) | BIT(ROTATE) | BIT(DESTROY)},
+    {0},
+};
+
 /* `relay` gives the rights of other identities, and so would bypass the caller's forbid rules. */
 static bool add_allowed_action(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     uint64_t actions = 0;
+
+    for (const struct job *job = jobs; job->name; job++) {
+        if (strcmp(node->text, job->name) == 0) {
+            km_parser_need_level(parser, node, JOBS_LEVEL);
+            *(uint64_t *)ret |= job->actions;
+            return true;
+        }
+    }
 
     if (!add_action(parser, node, &actions))
         return false;

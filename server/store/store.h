@@ -22,7 +22,7 @@
 #define KM_LOG_VERSION 1
 #define KM_SNAPSHOT_VERSION 3
 
-#define KM_FEATURE_LEVEL 4     /* the highest that this release supports */
+#define KM_FEATURE_LEVEL 5     /* the highest that this release supports */
 #define KM_FEATURE_LEVEL_MIN 1 /* the level of an empty store */
 
 /* Limits on client sessions. At the last three, the least recently used session is evicted. */
