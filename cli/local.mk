@@ -73,6 +73,7 @@ cli_libkmcli_a_SOURCES = \
 	cli/cluster/backup_key.h \
 	cli/cluster/backup_report.c \
 	cli/cluster/backup_report.h \
+	cli/cluster/backup_schedule.c \
 	cli/cluster/caller_status.c \
 	cli/cluster/custodian.c \
 	cli/cluster/custodian.h \
@@ -158,6 +159,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/governance/identity_invite.c \
 	cli/governance/identity_list.c \
 	cli/governance/identity_revoke.c \
+	cli/governance/invite_person.c \
+	cli/governance/invite_person.h \
 	cli/governance/policy_access.c \
 	cli/governance/policy_access.h \
 	cli/governance/policy_apply.c \
@@ -168,6 +171,7 @@ cli_libkmcli_a_SOURCES = \
 	cli/governance/policy_explain.c \
 	cli/governance/policy_file.h \
 	cli/governance/policy_impact.c \
+	cli/governance/policy_init.c \
 	cli/governance/policy_set_keys.c \
 	cli/governance/policy_show.c \
 	cli/governance/policy_usage.c \
@@ -235,11 +239,15 @@ cli_libkmcli_a_SOURCES = \
 	cli/pki/pair.c \
 	cli/pki/pki.c \
 	cli/pki/pki.h \
+	cli/pki/prometheus.c \
+	cli/pki/prometheus.h \
 	cli/pki/renew.c \
 	cli/pki/request.c \
 	cli/pki/show.c \
 	cli/pki/timer_run.c \
 	cli/pki/timer_run.h \
+	cli/pki/token_key.c \
+	cli/pki/token_key.h \
 	cli/review/changes.c \
 	cli/review/command.c \
 	cli/review/export.c \

@@ -87,6 +87,8 @@ common_libkmtools_la_SOURCES = \
 	common/config/offline.h \
 	common/config/service_user.c \
 	common/config/service_user.h \
+	common/crypto/ca_consent.c \
+	common/crypto/ca_consent.h \
 	common/crypto/invitation.c \
 	common/crypto/invitation.h \
 	common/crypto/issuer.c \

@@ -6,7 +6,10 @@
 
 #include "cli/client/identity_list.h"
 
+#include "common/wire/message.h"
+
 #include <stdlib.h>
+#include <string.h>
 
 #define ENTRIES_MAX 1000000 /* more than a cluster can have */
 
@@ -47,6 +50,27 @@ enum cli_exit identity_list_fetch(const char *only, struct identity_list *ret)
     enum cli_exit code = identity_list_try_fetch(only, ret, &error);
 
     return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
+}
+
+/* A key's own entry outranks that of its name, which may have been invited again. */
+bool identity_list_is_revoked(const struct identity_list *list, const char *who,
+                              const uint8_t key[KM_TLS_KEY_LEN])
+{
+    bool is_name_revoked = false;
+
+    for (size_t i = 0; i < list->n; i++) {
+        const Kmw__IdentityInfo *entry = list->entries[i];
+        bool is_revoked = strcmp(entry->state, "revoked") == 0;
+
+        if (strcmp(entry->who, who) != 0)
+            continue;
+        if (km_bytes_equal(entry->key, km_bytes(key, KM_TLS_KEY_LEN)))
+            return is_revoked;
+
+        is_name_revoked |= is_revoked && entry->key.len == 0;
+    }
+
+    return is_name_revoked;
 }
 
 void identity_list_fini(struct identity_list *list)

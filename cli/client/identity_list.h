@@ -24,5 +24,9 @@ enum cli_exit identity_list_try_fetch(const char *only, struct identity_list *re
 /* As identity_list_try_fetch, but logs the reason. */
 enum cli_exit identity_list_fetch(const char *only, struct identity_list *ret);
 
+/* True if the list shows that the key with the fingerprint `key` of `who` is revoked. */
+bool identity_list_is_revoked(const struct identity_list *list, const char *who,
+                              const uint8_t key[KM_TLS_KEY_LEN]);
+
 /* Frees the list's content. */
 void identity_list_fini(struct identity_list *list);

@@ -7,6 +7,8 @@
 #include "cli/cluster/custodian.h"
 
 #include "cli/client/cluster.h"
+#include "cli/core/input.h"
+#include "cli/pki/admin_key.h"
 #include "cli/pki/pki.h"
 
 #include "common/backup/file.h"
@@ -30,6 +32,13 @@ static bool compute_key_id(const EVP_PKEY *key, uint8_t ret[KM_SHA256_LEN])
     return len > 0;
 }
 
+/* No CA is above an enrolled custodian. The servers refuse a backup unless they list the key. */
+static bool is_enrolled_custodian(X509 *cert, const char *cluster, struct km_identity *ret)
+{
+    return km_identity_of(cert, ret) == KM_OK && ret->is_enrolled && !ret->is_workload &&
+           ret->role == KM_ROLE_CUSTODIAN && strcmp(ret->cluster, cluster) == 0;
+}
+
 static enum km_err read_custodian(const char *path, const struct km_client_conf *conf,
                                   struct custodian *ret, struct km_error *error)
 {
@@ -38,8 +47,10 @@ static enum km_err read_custodian(const char *path, const struct km_client_conf 
     if (pki_read_certs(path, &chain, error) != KM_OK)
         return KM_ERR_CONF;
 
-    enum km_err err = km_backup_check_chain(chain, conf->ca, conf->cluster, KM_ROLE_CUSTODIAN,
-                                            &ret->identity, error);
+    enum km_err err = KM_OK;
+    if (!is_enrolled_custodian(sk_X509_value(chain, 0), conf->cluster, &ret->identity))
+        err = km_backup_check_chain(chain, conf->ca, conf->cluster, KM_ROLE_CUSTODIAN,
+                                    &ret->identity, error);
     ret->certificate = sk_X509_shift(chain);
 
     if (!err && !compute_key_id(X509_get0_pubkey(ret->certificate), ret->key_id))
@@ -225,10 +236,17 @@ static bool print_share(const struct km_backup *backup, const Kmw__BackupShare *
 
 static enum cli_exit print_own_share(const struct km_backup *backup, const char *key_path)
 {
-    KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_file(key_path, "re");
-    KM_CLEANUP(km_pkey_freep)
-    EVP_PKEY *key = file ? PEM_read_bio_PrivateKey(file, NULL, NULL, NULL) : NULL;
+    KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
+    struct km_error error = {0};
 
+    /* The key may come from a pipe or from any medium, so its file's type and mode do not count. */
+    KM_TRY(cli_input_read(key_path, CLI_PEM_FILE_MAX, &text));
+    if (admin_key_filter(key_path, &text, &error) != KM_OK)
+        return cli_fail(CLI_FAILED, &error);
+
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new_mem_buf(text.data, (int)text.len);
+    key = pem ? PEM_read_bio_PrivateKey(pem, NULL, NULL, NULL) : NULL;
     if (!key)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot read a private key from %s: %s", key_path,
                               km_openssl_reason());

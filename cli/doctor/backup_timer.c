@@ -6,6 +6,7 @@
 
 #include "cli/cluster/custodian.h"
 #include "common/util/file.h"
+#include "common/util/quote.h"
 
 #include <ctype.h>
 #include <errno.h>
@@ -22,6 +23,7 @@ struct backup_settings {
     char custodians[PATH_MAX]; /* separated by commas */
     unsigned long quorum;
     size_t n_custodians;
+    bool has_audit_setting; /* even an empty one */
 };
 
 static size_t count_matches(const char *pattern)
@@ -53,6 +55,8 @@ static void check_backup_setting(struct doctor *doctor, const char *conf, char *
 {
     char *rest = line;
     const char *name = strsep(&rest, "=");
+
+    settings->has_audit_setting |= strcmp(name, "AUDIT_CONFIG") == 0;
 
     for (size_t len = rest ? strlen(rest) : 0; len > 0 && isspace((unsigned char)rest[len - 1]);)
         rest[--len] = '\0';
@@ -92,8 +96,17 @@ void doctor_check_backup_timer(struct doctor *doctor)
         !custodians_check(settings.config, settings.custodians, (unsigned)settings.quorum,
                           doctor->best != NULL, &error)) {
         doctor_add(doctor, DOCTOR_WARNING, "the backup timer will fail: %s", KM_ERROR_TEXT(&error));
-        doctor_remedy(doctor, "follow docs/guides/replace-a-custodian.md, or for a new CA, "
+        doctor_remedy(doctor, "follow docs/guides/replace-a-person.md, or for a new CA, "
                               "docs/guides/replace-the-ca.md");
+    }
+
+    if (!settings.has_audit_setting) {
+        doctor_add(doctor, DOCTOR_WARNING,
+                   "the backup timer does not export the audit log, which no backup contains");
+        doctor_remedy(doctor,
+                      "run `keymoot backup schedule --dir %s`; if something else exports the log, "
+                      "add the line AUDIT_CONFIG= to %s",
+                      KM_SHELL_WORD(doctor->dir), conf);
     }
 
     if (settings.n_custodians <= settings.quorum) {

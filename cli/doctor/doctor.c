@@ -230,11 +230,11 @@ static bool find_views(struct doctor *doctor)
     if (km_file_exists(doctor_path(doctor, "client.conf", path)))
         add_client(doctor, path, DOCTOR_APPLICATION);
 
-    /* Hardware that fails to decrypt the server's key would also fail for the operator's. */
+    /* Hardware that fails to decrypt the server's key would also fail for those in admin/. */
     const struct doctor_view *server = &doctor->views[DOCTOR_SERVER];
-    bool skips_operator = !server->tls && doctor_is_encrypted(server->conf.key);
+    bool skips_admins = !server->tls && doctor_is_encrypted(server->conf.key);
 
-    for (size_t i = skips_operator ? 1 : 0; i < KM_COUNT(admins); i++)
+    for (size_t i = 0; i < KM_COUNT(admins) && !skips_admins; i++)
         if (doctor->views[DOCTOR_ADMIN].path[0] == '\0' && /* another may need a passphrase */
             access(doctor_path(doctor, admins[i], path), R_OK) == 0)
             add_client(doctor, path, DOCTOR_ADMIN);

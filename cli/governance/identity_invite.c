@@ -7,6 +7,7 @@
 
 #include "cli/client/new_token.h"
 #include "cli/governance/identity_admit.h"
+#include "cli/governance/invite_person.h"
 #include "cli/governance/policy_access.h"
 #include "common/program/command/pin.h"
 #include "common/util/duration.h"
@@ -31,7 +32,10 @@ struct invite_options {
     unsigned days;
     bool may_replace;
     bool is_forced;
+    const char *ca_dir;
 
+    bool is_person;
+    struct km_issuer ca; /* for a person; zeroed if it is not at hand */
     char new_pin_file[FILE_NAME_SIZE];
 };
 
@@ -117,8 +121,8 @@ static enum cli_exit add_token(const struct invite_options *opt, Kmw__Invitation
     return CLI_OK;
 }
 
-static enum cli_exit certify_key(const struct invite_options *opt, struct km_client *client,
-                                 EVP_PKEY *key, X509 **ret)
+static enum cli_exit certify_key(const struct invite_options *opt, struct invitation_draft *draft,
+                                 struct person_parts *person, EVP_PKEY *key, X509 **ret)
 {
     Kmw__IdentityInvite body = KMW__IDENTITY_INVITE__INIT;
     Kmw__Request request = km_request_of(&body.base);
@@ -130,9 +134,11 @@ static enum cli_exit certify_key(const struct invite_options *opt, struct km_cli
     body.valid_s = opt->valid_ms / 1000;
     body.days = opt->days;
     body.may_replace = opt->may_replace;
+    body.ca_consent = person->consent;
 
-    KM_TRY(cluster_call_once(client, &request, &reply));
-    return identity_take_certificate(reply, opt->who, key, ret);
+    KM_TRY(cluster_call_once(draft->client, &request, &reply));
+    KM_TRY(identity_take_certificate(reply, opt->who, key, ret));
+    return person_add_key(person, reply, draft);
 }
 
 /* --- a repeated command --- */
@@ -206,6 +212,7 @@ static enum cli_exit run(struct invite_options *opt, const char *name)
 {
     KM_CLEANUP(invitation_draft_close) struct invitation_draft draft = {0};
     KM_CLEANUP(km_secret_free) struct km_secret pin = KM_SECRET_EMPTY;
+    KM_CLEANUP(person_parts_fini) struct person_parts person = {0};
     KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
     KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
     char duration[KM_DURATION_TEXT_MAX];
@@ -222,7 +229,9 @@ static enum cli_exit run(struct invite_options *opt, const char *name)
     }
 
     KM_TRY(invitation_draft_pending_key(&draft, NULL /* master_key */, &key));
-    KM_TRY(certify_key(opt, draft.client, key, &cert));
+    if (opt->is_person)
+        KM_TRY(person_prepare(&opt->ca, &draft, opt->who, key, &person));
+    KM_TRY(certify_key(opt, &draft, &person, key, &cert));
     KM_TRY(invitation_draft_write(&draft, cert, key));
     km_result_set("changed=%d", true);
 
@@ -233,9 +242,8 @@ static enum cli_exit run(struct invite_options *opt, const char *name)
         km_print(draft.messages, "It includes the PIN in %s, which must be the current one.\n",
                  opt->pin_file);
     if (draft.messages == stdout)
-        km_print(stdout,
-                 "Copy %s to the application's machine, and run `keymoot enroll` with it there.\n",
-                 draft.out);
+        km_print(stdout, "Copy %s to the %s machine, and run `keymoot enroll` with it there.\n",
+                 draft.out, opt->is_person ? "person's" : "application's");
     if (opt->token)
         policy_warn_of_hidden_token(draft.client, opt->who, opt->token);
     return CLI_OK;
@@ -255,13 +263,83 @@ static enum cli_exit admit(const struct invite_options *opt, struct admission *a
     return identity_admit(admission);
 }
 
+static enum cli_exit invite(struct invite_options *opt, const char *name)
+{
+    km_result_set("identity=%s", opt->who);
+    if (accept_existing(opt, name))
+        return CLI_OK;
+
+    km_result_set("valid_ms=%u", opt->valid_ms);
+    return run(opt, name);
+}
+
+static enum cli_exit check_people(const struct invite_options *opt,
+                                  const struct km_option_list *names)
+{
+    for (size_t i = 0; i < names->n; i++) {
+        struct km_identity identity;
+
+        KM_TRY(identity_parse(names->items[i], &identity));
+        if (identity.role == KM_ROLE_SERVER)
+            return KM_LOG_FAILURE(CLI_USAGE,
+                                  "%s is a server" KM_REMEDY "use `keymoot cluster invite`",
+                                  names->items[i]);
+        if (identity.role == KM_ROLE_CLIENT)
+            return KM_LOG_FAILURE(
+                CLI_USAGE, "%s is not a person" KM_REMEDY "invite it with a command of its own",
+                names->items[i]);
+    }
+
+    if (opt->token || opt->pin_file || opt->creates_token || opt->days != 0 || opt->may_replace)
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "that option is for applications" KM_REMEDY
+                              "for people, give only --ca-dir, --out, --valid and --force");
+    if (opt->out && names->n > 1)
+        return KM_LOG_FAILURE(CLI_USAGE, "--out is for one invitation" KM_REMEDY
+                                         "without it, each is written to NAME.invitation");
+    return CLI_OK;
+}
+
+/* Continues while approvals are pending, so that the officers can vote on all of them at once. */
+static enum cli_exit invite_people(struct invite_options *opt, const struct km_option_list *names)
+{
+    enum cli_exit result = CLI_OK;
+
+    KM_TRY(check_people(opt, names));
+    opt->is_person = true;
+    opt->days = PKI_CA_DAYS;
+
+    enum cli_exit code = person_read_ca(opt->ca_dir, &opt->ca);
+    for (size_t i = 0; i < names->n && (code == CLI_OK || code == CLI_PENDING); i++) {
+        opt->who = names->items[i];
+        code = invite(opt, strchr(opt->who, '/') + 1);
+        if (code == CLI_OK)
+            km_result_append("invited", "identity=%s", opt->who);
+        else
+            result = code;
+    }
+
+    km_issuer_fini(&opt->ca);
+    return code != CLI_OK ? code : result;
+}
+
+static void free_list(struct km_option_list *list)
+{
+    free(list->items);
+}
+
 enum cli_exit cli_identity_invite(void)
 {
     struct invite_options opt = {.valid_ms = INVITATION_VALID_DEFAULT_MS};
+    KM_CLEANUP(free_list) struct km_option_list names = {0};
     struct admission kmip = {0};
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &opt.who, "ROLE/NAME",
-         .help = "client/NAME for an application, or kmip/NAME", .is_required = true},
+        {NULL, KM_OPT_LIST, &names, "ROLE/NAME...",
+         .help = "client/NAME for an application, kmip/NAME, or any number of officers, "
+                 "custodians, operators and auditors",
+         .is_required = true},
+        {"ca-dir", KM_OPT_TEXT, &opt.ca_dir, "DIR",
+         .help = "for people: the offline CA (default: pki/ beside the configuration, if any)"},
         {"token", KM_OPT_TEXT, &opt.token, "LABEL",
          .help = "the application's default token, or the KMIP client's only one"},
         {"pin-file", KM_OPT_TEXT, &opt.pin_file, "FILE",
@@ -284,18 +362,26 @@ enum cli_exit cli_identity_invite(void)
     };
     struct km_identity identity;
 
-    cli_parse(options,
-              "Whoever has the file can become this identity, once, with `keymoot enroll`. A new "
-              "invitation withdraws the previous one for the same name. A revoked name can be "
-              "invited; its earlier keys stay revoked. A KMIP client gets no file, and takes only "
-              "--token, --certificate, --namespace and --replace. The command requires an officer "
-              "certificate.",
-              "client/web-1 --token web --create-token --context prod-officer");
+    cli_parse(
+        options,
+        "Whoever has the file can become this identity, once, with `keymoot enroll`. A new "
+        "invitation withdraws the previous one for the same name. A revoked name can be "
+        "invited; its earlier keys stay revoked. A KMIP client gets no file, and takes only "
+        "--token, --certificate, --namespace and --replace. The command requires an officer "
+        "certificate.\n"
+        "An operator or auditor also needs the CA's key. An officer or custodian needs either "
+        "that key, or a policy that demands two votes for the invitation.",
+        "client/web-1 --token web --create-token --context prod-officer");
+    opt.who = names.items[0];
     KM_TRY(identity_parse(opt.who, &identity));
+    if (!km_is_kmip_client(opt.who) && (kmip.certificate_file || kmip.name_space))
+        return KM_LOG_FAILURE(CLI_USAGE, "--certificate and --namespace are only for kmip/NAME");
+    if (names.n > 1 || identity.role != KM_ROLE_CLIENT)
+        return invite_people(&opt, &names);
+    if (opt.ca_dir)
+        return KM_LOG_FAILURE(CLI_USAGE, "--ca-dir is only for people" KM_REMEDY "leave it out");
     if (km_is_kmip_client(opt.who))
         return admit(&opt, &kmip);
-    if (kmip.certificate_file || kmip.name_space)
-        return KM_LOG_FAILURE(CLI_USAGE, "--certificate and --namespace are only for kmip/NAME");
 
     if (opt.days == 0)
         opt.days = DEFAULT_DAYS;
@@ -318,16 +404,5 @@ enum cli_exit cli_identity_invite(void)
                               "another user could replace the PIN files in this directory" KM_REMEDY
                               "change to one of your own");
 
-    if (identity.role != KM_ROLE_CLIENT)
-        return KM_LOG_FAILURE(CLI_USAGE,
-                              "only clients can be invited" KM_REMEDY
-                              "administrators get their certificates from the offline CA (`keymoot "
-                              "pki issue`), and servers from `keymoot cluster invite`");
-
-    km_result_set("identity=%s", opt.who);
-    if (accept_existing(&opt, identity.name))
-        return CLI_OK;
-
-    km_result_set("valid_ms=%u", opt.valid_ms);
-    return run(&opt, identity.name);
+    return invite(&opt, identity.name);
 }

@@ -7,6 +7,7 @@
 
 #include "cli/keys/keys.h"
 #include "cli/pki/identity.h"
+#include "cli/pki/token_key.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/program/command/pin.h"
 #include "common/util/file.h"
@@ -14,13 +15,9 @@
 #include "common/util/openssl_cleanup.h"
 
 #include <ctype.h>
-#include <openssl/pem.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
-
-#define PEM_TYPE "PKCS#11 PROVIDER URI"
-#define PEM_DESCRIPTION "PKCS#11 Provider URI v1.0"
 
 /* RFC 7512 allows more characters, but shells and configuration files give them a meaning. */
 #define UNRESERVED "-._~"
@@ -84,37 +81,11 @@ static char *format_uri(const char *token, const Kmw__KeyInfo *key, bool has_id,
     return text;
 }
 
-static int der_string_size(const char *text, int tag)
-{
-    return ASN1_object_size(0 /* constructed */, (int)strlen(text), tag);
-}
-
-static void put_der_string(uint8_t **end, const char *text, int tag)
-{
-    size_t len = strlen(text);
-
-    ASN1_put_object(end, 0 /* constructed */, (int)len, tag, V_ASN1_UNIVERSAL);
-    memcpy(*end, text, len);
-    *end += len;
-}
-
-/* The content is a SEQUENCE of the description and the URI; see provider-pkcs11(7). */
 static enum cli_exit write_pem(const char *path, const char *uri)
 {
-    int content_len = der_string_size(PEM_DESCRIPTION, V_ASN1_VISIBLESTRING) +
-                      der_string_size(uri, V_ASN1_UTF8STRING);
-    int len = ASN1_object_size(1 /* constructed */, content_len, V_ASN1_SEQUENCE);
-    KM_CLEANUP(km_freep) uint8_t *der = malloc((size_t)len);
-    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new(BIO_s_mem());
-    uint8_t *end = der;
+    KM_CLEANUP(km_bio_freep) BIO *pem = token_key_pem(uri);
 
-    km_check_allocation(der && pem);
-    ASN1_put_object(&end, 1 /* constructed */, content_len, V_ASN1_SEQUENCE, V_ASN1_UNIVERSAL);
-    put_der_string(&end, PEM_DESCRIPTION, V_ASN1_VISIBLESTRING);
-    put_der_string(&end, uri, V_ASN1_UTF8STRING);
-    km_check_allocation(PEM_write_bio(pem, PEM_TYPE, "", der, len) > 0);
-
-    return key_write_pem(path, identity_bio_bytes(pem), PEM_TYPE);
+    return key_write_pem(path, identity_bio_bytes(pem), TOKEN_KEY_PEM_TYPE);
 }
 
 static enum cli_exit print_uri(const struct uri_options *opt, const Kmw__KeyInfo *key,

@@ -2,8 +2,8 @@
  *
  * Encrypts and decrypts the keys of CAs, officers and operators. A passphrase gives standard
  * encrypted PKCS#8, which works on any machine and with `openssl pkey`. Timers need an operator's
- * key unattended, so its file in the server's admin/ has a second PEM block: the same key,
- * encrypted under the server's hardware (storage_key.h).
+ * and an auditor's key unattended, so each file in the server's admin/ has a second PEM block: the
+ * same key, encrypted under the server's hardware (storage_key.h).
  */
 #include "config.h"
 
@@ -13,6 +13,7 @@
 #include "cli/pki/identity.h"
 #include "cli/pki/local_server.h"
 #include "cli/pki/pki.h"
+#include "cli/pki/token_key.h"
 #include "common/program/command/pin.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
@@ -42,6 +43,7 @@
 static struct km_secret entered;
 static struct km_secret chosen; /* for new keys */
 static bool is_required;
+static bool is_preferred;
 static bool may_prompt = true;
 static char issuer_key[PKI_PATH_MAX + 8]; /* the path of the CA's key, or empty */
 
@@ -185,6 +187,11 @@ enum km_err admin_key_require_passphrase(const char *directory, struct km_error 
     return choose_passphrase("the CA's and the administrators' keys", error);
 }
 
+void admin_key_prefer_passphrase(void)
+{
+    is_preferred = true;
+}
+
 /* --- reading --- */
 
 /* Returns the position of the line `begin` in `content`, or NULL. */
@@ -291,16 +298,38 @@ static enum km_err decrypt(const char *path, struct km_secret *content, struct k
     return err;
 }
 
+/* A token locks after a few wrong PINs, so it gets none that was meant for a file, and none twice.
+ */
+static enum km_err open_token(const char *path, struct km_secret *content, struct km_error *error)
+{
+    static struct km_secret pin;
+    static struct km_error failure;
+    const char *source = pin_get_variable(VARIABLE);
+    char name[PATH_MAX + 32];
+
+    if (failure.cause[0] != '\0')
+        return km_fail_from(error, KM_ERR_DENIED, &failure);
+
+    snprintf(name, sizeof(name), "PIN of the token in %s", path);
+    if (pin.len == 0 && token_key_needs_pin(content))
+        KM_TRY(source ? pin_read(name, source, &pin, error) : prompt(name, &pin, error));
+
+    enum km_err err = token_key_open(path, &pin, content, &failure);
+    return err ? km_fail_from(error, err, &failure) : KM_OK;
+}
+
 enum km_err admin_key_filter(const char *path, struct km_secret *content, struct km_error *error)
 {
     static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 
-    if (!find_block(content, PKI_BEGIN(PEM_STRING_PKCS8)))
+    bool is_in_token = token_key_is_uri(content);
+    if (!is_in_token && !find_block(content, PKI_BEGIN(PEM_STRING_PKCS8)))
         return cli_unseal_tls_key(path, content, error);
 
     /* Some commands connect to each server from a thread of its own. */
     pthread_mutex_lock(&lock);
-    enum km_err err = decrypt(path, content, error);
+    enum km_err err =
+        is_in_token ? open_token(path, content, error) : decrypt(path, content, error);
     pthread_mutex_unlock(&lock);
     return err;
 }
@@ -311,6 +340,8 @@ enum admin_key_kind admin_key_kind_of_role(enum km_role role)
 {
     if (role == KM_ROLE_OPERATOR)
         return ADMIN_KEY_OPERATOR;
+    if (role == KM_ROLE_AUDITOR)
+        return ADMIN_KEY_AUDITOR;
     return role == KM_ROLE_OFFICER ? ADMIN_KEY_CA_OR_OFFICER : ADMIN_KEY_NONE;
 }
 
@@ -381,8 +412,16 @@ static bool is_for_timers(const struct km_server_conf *conf, const char *path,
 {
     const struct path example = path_beside(conf->path, "admin/operator.key");
 
-    return kind == ADMIN_KEY_OPERATOR &&
+    return (kind == ADMIN_KEY_OPERATOR || kind == ADMIN_KEY_AUDITOR) &&
            strcmp(path_beside(path, ".").text, path_beside(example.text, ".").text) == 0;
+}
+
+static bool is_beside_server(const char *path, enum admin_key_kind kind)
+{
+    KM_CLEANUP(local_server_fini) struct local_server server = {0};
+
+    return local_server_find(path_beside(path, "-").text, NULL /* cluster */, &server) &&
+           is_for_timers(&server.conf, path, kind);
 }
 
 void admin_key_set_issuer(const char *ca_dir)
@@ -397,6 +436,8 @@ enum km_err admin_key_encode(const char *path, EVP_PKEY *key, enum admin_key_kin
     KM_CLEANUP(km_bio_freep) BIO *plain = identity_key_pem(key);
 
     replace_with_text(ret, plain);
+    if (is_preferred && !is_beside_server(path, kind))
+        return encrypt(path, key, ret, error);
     if (kind == ADMIN_KEY_NONE)
         return KM_OK;
 
@@ -412,7 +453,8 @@ enum km_err admin_key_encode(const char *path, EVP_PKEY *key, enum admin_key_kin
         return KM_OK;
 
     bool needs_block = is_for_timers(&server.conf, path, kind);
-    if (needs_block || local_server_shares_disk(&server, path_beside(path, ".").text))
+    if (needs_block || (kind != ADMIN_KEY_AUDITOR &&
+                        local_server_shares_disk(&server, path_beside(path, ".").text)))
         KM_TRY(encrypt(path, key, ret, error));
     return needs_block ? add_sealed_block(&server.conf, key, ret, error) : KM_OK;
 }
@@ -468,7 +510,9 @@ static enum km_err protect_pair(const struct km_server_conf *conf, const char *p
     bool needs_block = is_for_timers(conf, path, kind);
     bool uses_hardware = find_block(&content, PKI_BEGIN(PKI_SEALED_BLOCK)) ||
                          km_tls_key_protection(path, NULL) != KM_PROTECTION_NONE;
-    bool is_exposed = kind != ADMIN_KEY_NONE && !find_block(&content, PKI_BEGIN(PEM_STRING_PKCS8));
+    bool is_exposed = kind != ADMIN_KEY_NONE && kind != ADMIN_KEY_AUDITOR &&
+                      !token_key_is_uri(&content) &&
+                      !find_block(&content, PKI_BEGIN(PEM_STRING_PKCS8));
 
     if (has_hardware ? needs_block || is_exposed : needs_block && uses_hardware)
         return protect_key(conf, path, needs_block, &content, error);

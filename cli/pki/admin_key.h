@@ -14,14 +14,16 @@
 
 struct km_server_conf;
 
-/* Decrypts a key that has a passphrase, or that is encrypted under this machine's hardware. */
+/* Decrypts a key that has a passphrase, or that is encrypted under this machine's hardware. For a
+ * file with a PKCS#11 URI (token_key.h), the passphrase is the token's PIN. */
 km_tls_key_filter admin_key_filter;
 
 /* From now on, a key with a passphrase is an error unless the environment supplies that. */
 void admin_key_forbid_prompts(void);
 
 enum admin_key_kind {
-    ADMIN_KEY_NONE, /* the key does not control the cluster */
+    ADMIN_KEY_NONE,    /* the key does not control the cluster */
+    ADMIN_KEY_AUDITOR, /* it is protected only in a server's admin/ */
     ADMIN_KEY_OPERATOR,
     ADMIN_KEY_CA_OR_OFFICER,
 };
@@ -33,6 +35,9 @@ enum admin_key_kind admin_key_kind_of(X509 *cert);
 /* For a server that is not set up yet in `directory`: obtains the passphrase for new keys, which
  * they all get from now on. Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. */
 enum km_err admin_key_require_passphrase(const char *directory, struct km_error *error) KM_CHECKED;
+
+/* Gives every new key a passphrase from now on, except where a server's timers need it. */
+void admin_key_prefer_passphrase(void);
 
 /* Names the CA of the new keys. If its key has a passphrase, an officer's gets one. The directory
  * also leads to a server that was set up with --dir. */

@@ -11,6 +11,9 @@
 /* Parses ROLE/NAME. The cluster's name in `ret` is a placeholder. */
 enum cli_exit identity_parse(const char *who, struct km_identity *ret);
 
+/* For --passphrase: gives the new key of `who` one. Refuses NULL, a server and a client. */
+enum cli_exit identity_use_passphrase(const char *who);
+
 /* Prints what the cluster knows of the identity `only`, or of all if it is NULL. `*ret_n` is the
  * number of entries; a text table without any is not printed. */
 enum cli_exit identity_print(const char *only, bool is_json, size_t *ret_n);

@@ -4,6 +4,7 @@
  */
 #include "cli/pki/identity.h"
 
+#include "cli/pki/admin_key.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 
@@ -17,4 +18,14 @@ enum cli_exit identity_parse(const char *who, struct km_identity *ret)
         "invalid identity '%s': expected ROLE/NAME, such as client/web-1" KM_REMEDY
         "a name has " KM_NAME_SYNTAX,
         who);
+}
+
+enum cli_exit identity_use_passphrase(const char *who)
+{
+    if (!who || km_has_role(who, KM_ROLE_SERVER) || km_has_role(who, KM_ROLE_CLIENT))
+        return KM_LOG_FAILURE(CLI_USAGE, "--passphrase is only for a person's new key" KM_REMEDY
+                                         "leave it out");
+
+    admin_key_prefer_passphrase();
+    return CLI_OK;
 }

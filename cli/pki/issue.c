@@ -220,6 +220,7 @@ enum cli_exit cli_pki_issue(void)
     struct issue_options opt = {0};
     const char *who = NULL;
     char role_name[32];
+    bool has_passphrase = false;
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &who, "ROLE/NAME", .help = "the holder; ROLE is one of:" ROLES_TEXT,
          .is_required = true},
@@ -232,6 +233,8 @@ enum cli_exit cli_pki_issue(void)
         {"days", KM_OPT_NUMBER, &opt.days, "DAYS", .help = DAYS_HELP, .min = 1, .max = PKI_CA_DAYS},
         {"out", KM_OPT_PATH, &opt.out, "PREFIX",
          .help = "write PREFIX.crt and PREFIX.key (default: DIR/NAME)"},
+        {"passphrase", KM_OPT_FLAG, &has_passphrase, NULL,
+         .help = "encrypt a new key under a passphrase; not for a server or client"},
         {"force", KM_OPT_FLAG, &opt.is_forced, NULL, .help = "replace existing files"},
         {0},
     };
@@ -266,6 +269,8 @@ enum cli_exit cli_pki_issue(void)
     if (!opt.out && strcmp(opt.name, "ca") == 0)
         return KM_LOG_FAILURE(CLI_USAGE, "ca.crt and ca.key are the CA's own files" KM_REMEDY
                                          "use another name or --out");
+    if (has_passphrase)
+        KM_TRY(identity_use_passphrase(who));
 
     return issue(&opt, &error) == KM_OK ? CLI_OK : cli_fail(CLI_FAILED, &error);
 }

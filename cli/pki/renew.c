@@ -4,11 +4,13 @@
  */
 #include "cli/core/cli.h"
 #include "cli/pki/pki.h"
+#include "cli/pki/prometheus.h"
 #include "cli/pki/timer_run.h"
 #include "common/program/renewal/mirror_update.h"
 #include "common/program/renewal/renewal.h"
 #include "common/program/renewal/timer_list.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <unistd.h>
 
@@ -83,7 +85,8 @@ enum cli_exit cli_renew(void)
     cli_parse(options,
               "keymoot-renew.timer runs this command. It renews the certificate in the second half "
               "of its lifetime, for the same key. It also updates history, [servers] and [revoked] "
-              "in the configuration. The files keep their owner and mode, and running applications "
+              "in the configuration, and any targets from `keymoot enroll --prometheus`. The files "
+              "keep their owner and mode, and running applications "
               "need no restart.",
               "--config /etc/keymoot/client.conf");
     renewal.config = cli_options.config;
@@ -100,5 +103,9 @@ enum cli_exit cli_renew(void)
         return renew_all(&renewal);
     if (registers)
         return register_config(renewal.config);
-    return dir ? renew_directory(&renewal, dir, false /* may_be_empty */) : renewal_run(&renewal);
+    if (dir)
+        return renew_directory(&renewal, dir, false /* may_be_empty */);
+
+    KM_TRY(renewal_run(&renewal));
+    return prometheus_is_set_up() ? prometheus_update() : CLI_OK;
 }

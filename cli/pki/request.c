@@ -322,9 +322,12 @@ enum cli_exit cli_pki_request(void)
     const char *who = NULL;
     const char *cluster = NULL;
     const char *out = NULL;
+    bool has_passphrase = false;
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &who, "ROLE/NAME", .help = "a new identity (default: those in use)"},
         {"cluster", KM_OPT_TEXT, &cluster, "NAME", .help = "the cluster of a new identity"},
+        {"passphrase", KM_OPT_FLAG, &has_passphrase, NULL,
+         .help = "encrypt a new key under a passphrase; not for a server or client"},
         CREDENTIALS_OPTIONS(&list),
         {"out", KM_OPT_TEXT, &out, "DIR",
          .help = "for identities in use: where to write the requests, or - for standard output "
@@ -345,6 +348,8 @@ enum cli_exit cli_pki_request(void)
                               "for a new identity, give only ROLE/NAME, --cluster and --dir");
     if (list.run && out && strcmp(out, "-") == 0)
         return KM_LOG_FAILURE(CLI_USAGE, "with --run, --out must be a directory");
+    if (has_passphrase)
+        KM_TRY(identity_use_passphrase(who));
     if (who)
         return request_new(cluster, who, list.dir);
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot enroll: exchanges an invitation for a certificate, and writes a client's files.
+ * keymoot enroll: exchanges an invitation for a certificate, and writes the holder's files.
  *
  * An invitation enrolls only one key. So the new key is written under a pending name before the
  * request is sent, and a repeated command continues with it. No other file changes until the
@@ -10,6 +10,9 @@
 
 #include "cli/pki/invitation.h"
 
+#include "cli/pki/admin_key.h"
+#include "cli/pki/prometheus.h"
+#include "cli/pki/token_key.h"
 #include "cli/setup/enroll_jwt.h"
 #include "cli/setup/setup.h"
 #include "common/pkcs11/cryptoki.h"
@@ -26,6 +29,7 @@
 
 #include <errno.h>
 #include <libgen.h>
+#include <openssl/pem.h>
 #include <pwd.h>
 #include <stdlib.h>
 #include <string.h>
@@ -37,8 +41,8 @@
 
 enum file { KEY, CERTIFICATE, CA, CONFIG, N_FILES };
 
-static const char *const file_names[N_FILES] = {"client.key", "client.crt", "ca.crt",
-                                                "client.conf"};
+/* Each file but the CA's is named after the role, as in client.key. */
+static const char *const suffixes[N_FILES] = {"key", "crt", "crt", "conf"};
 
 struct enrollment {
     /* The options: */
@@ -46,17 +50,23 @@ struct enrollment {
     const char *dir;
     const char *zone;
     const char *user;
+    const char *key_uri;
+    bool lacks_passphrase;
+    bool is_for_prometheus;
     bool is_forced;
 
-    uid_t uid; /* of `user` */
+    char home_dir[PATH_MAX]; /* the default of `dir` for a person */
+    uid_t uid;               /* of `user` */
     gid_t gid;
     struct km_file_lock lock;
     Kmw__InvitationFile *invitation;
     struct km_identity identity; /* of the invitation */
+    char names[N_FILES][16];
     char paths[N_FILES][PATH_MAX];
     char pending[PATH_MAX];  /* the new key, until all files are written */
     char pin_file[PATH_MAX]; /* empty if the invitation has no PIN */
     EVP_PKEY *key;
+    struct km_secret key_text; /* as in its file */
     bool is_retry; /* `key` is the installed one, which an earlier run may have enrolled */
     X509 *cert;
     uint64_t history;
@@ -70,6 +80,7 @@ static void enrollment_fini(struct enrollment *job)
     km_file_unlock(&job->lock);
     X509_free(job->cert);
     EVP_PKEY_free(job->key);
+    km_secret_free(&job->key_text);
     km_invitation_free(job->invitation);
 }
 
@@ -152,8 +163,11 @@ static enum cli_exit prepare_directory(struct enrollment *job)
 
     km_hex_encode(job->identity.tls_key, KM_TLS_KEY_LEN, tag, sizeof(tag));
     snprintf(job->pending, PATH_MAX, "%.*s/pending-%s.key", DIR_MAX, job->dir, tag);
-    for (enum file file = 0; file < N_FILES; file++)
-        snprintf(job->paths[file], PATH_MAX, "%.*s/%s", DIR_MAX, job->dir, file_names[file]);
+    for (enum file file = 0; file < N_FILES; file++) {
+        snprintf(job->names[file], sizeof(job->names[file]), "%s.%s",
+                 file == CA ? "ca" : km_role_text(job->identity.role), suffixes[file]);
+        snprintf(job->paths[file], PATH_MAX, "%.*s/%.15s", DIR_MAX, job->dir, job->names[file]);
+    }
 
     create_users_directory(job);
     KM_TRY(setup_create_directory(job->dir));
@@ -195,13 +209,57 @@ static enum cli_exit refuse_to_replace(const char *path)
                           path);
 }
 
+static bool is_person(const struct enrollment *job)
+{
+    return job->identity.role != KM_ROLE_CLIENT;
+}
+
+/* True if the invitation brings the key, which the CA has certified. */
+static bool brings_key(const struct enrollment *job)
+{
+    return job->invitation->certified_key.len > 0;
+}
+
+static void set_key_text(struct enrollment *job, const void *text, size_t len)
+{
+    km_check_allocation(len == 0 || km_secret_new_from(&job->key_text, text, len) == KM_OK);
+}
+
+/* Sets job->key from job->key_text, which may need a passphrase or a token. */
+static enum km_err decode_key(struct enrollment *job, const char *name, struct km_error *error)
+{
+    KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
+
+    if (job->key_text.len == 0)
+        return km_fail(error, KM_ERR_CRYPTO, "%s is empty" KM_REMEDY "remove it", name);
+
+    km_check_allocation(km_secret_new_from(&text, job->key_text.data, job->key_text.len) == KM_OK);
+    KM_TRY(admin_key_filter(name, &text, error));
+    return km_tls_key_decode(name, &text, &job->key, error);
+}
+
 /* Reads through the descriptor, because the directory's owner can change what the path leads to. */
-static bool read_key(struct enrollment *job, const struct pki_file *file)
+static enum km_err read_key(struct enrollment *job, const struct pki_file *file,
+                            struct km_error *error)
 {
     char path[32];
 
+    set_key_text(job, file->data, file->len);
+    if (is_person(job))
+        return decode_key(job, file->edit.path, error);
+
     snprintf(path, sizeof(path), "/proc/self/fd/%d", file->edit.fd);
-    return pki_read_key(path, &job->key, NULL) == KM_OK;
+    if (pki_read_key(path, &job->key, NULL) != KM_OK)
+        return km_fail(error, KM_ERR_CRYPTO,
+                       "%s is not a private key with mode 0600" KM_REMEDY "remove it",
+                       file->edit.path);
+    return KM_OK;
+}
+
+static enum km_err encode_key(struct enrollment *job, struct km_error *error)
+{
+    return admin_key_encode(job->paths[KEY], job->key, admin_key_kind_of_role(job->identity.role),
+                            &job->key_text, error);
 }
 
 static enum km_err read_or_create_pending_key(struct enrollment *job, struct km_error *error)
@@ -209,17 +267,18 @@ static enum km_err read_or_create_pending_key(struct enrollment *job, struct km_
     KM_CLEANUP(pki_file_close) struct pki_file file = {0};
 
     enum km_err err = pki_file_open(&file, job->pending, error);
-    if (!err && !read_key(job, &file))
-        return km_fail(error, KM_ERR_CRYPTO,
-                       "%s is not a private key with mode 0600" KM_REMEDY "remove it",
-                       job->pending);
     if (err != KM_ERR_NOT_FOUND)
-        return err;
+        return err ? err : read_key(job, &file, error);
 
-    KM_TRY(km_issuer_generate_key(&job->key, error));
+    if (job->key_uri) {
+        set_key_text(job, job->key_uri, strlen(job->key_uri));
+        KM_TRY(decode_key(job, "--key", error));
+    } else {
+        KM_TRY(km_issuer_generate_key(&job->key, error));
+        KM_TRY(encode_key(job, error));
+    }
 
-    KM_CLEANUP(km_bio_freep) BIO *pem = identity_key_pem(job->key);
-    return pki_file_write(&file, 0600, identity_bio_bytes(pem), error);
+    return pki_file_write(&file, 0600, km_bytes(job->key_text.data, job->key_text.len), error);
 }
 
 /* Without --force, existing files must be from an earlier run with this invitation. That run wrote
@@ -228,13 +287,22 @@ static enum cli_exit choose_key(struct enrollment *job)
 {
     struct km_error error = {0};
 
+    if (job->is_forced && job->identity.role == KM_ROLE_CUSTODIAN &&
+        km_file_exists(job->paths[KEY]))
+        return KM_LOG_FAILURE(
+            CLI_CONFLICT,
+            "%s may open earlier backups, so not even --force replaces it" KM_REMEDY
+            "choose another --dir",
+            job->paths[KEY]);
+
     job->is_retry = !job->is_forced && km_file_exists(job->paths[KEY]);
     if (job->is_retry) {
         KM_CLEANUP(pki_file_close) struct pki_file file = {0};
-        bool is_read =
-            pki_file_open(&file, job->paths[KEY], &error) == KM_OK && read_key(job, &file);
 
-        return is_read ? CLI_OK : refuse_to_replace(job->paths[KEY]);
+        if (pki_file_open(&file, job->paths[KEY], &error) == KM_OK &&
+            read_key(job, &file, &error) == KM_OK)
+            return CLI_OK;
+        return is_person(job) ? cli_fail(CLI_FAILED, &error) : refuse_to_replace(job->paths[KEY]);
     }
 
     for (enum file file = CERTIFICATE; !job->is_forced && file < N_FILES; file++)
@@ -242,10 +310,38 @@ static enum cli_exit choose_key(struct enrollment *job)
             !(file == CA && setup_file_equals(job->paths[CA], job->invitation->ca)))
             return refuse_to_replace(job->paths[file]);
 
-    return read_or_create_pending_key(job, &error) == KM_OK ? CLI_OK : cli_fail(CLI_FAILED, &error);
+    if (!brings_key(job) && read_or_create_pending_key(job, &error) != KM_OK)
+        return cli_fail(CLI_FAILED, &error);
+    return CLI_OK;
 }
 
 /* --- the request --- */
+
+/* Checks that job->key is that of the invitation's certificate from the CA, and takes that. */
+static bool take_ca_certificate(struct enrollment *job)
+{
+    const ProtobufCBinaryData pem = job->invitation->ca_certificate;
+
+    job->cert = pki_parse_cert(pem.data, pem.len);
+    return job->cert && job->key && X509_check_private_key(job->cert, job->key) == 1;
+}
+
+static enum cli_exit unlock_key(struct enrollment *job, ProtobufCBinaryData passphrase)
+{
+    const ProtobufCBinaryData text = job->invitation->certified_key;
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new_mem_buf(text.data, (int)text.len);
+    struct km_secret secret = {.data = passphrase.data, .len = passphrase.len};
+    struct km_error error = {0};
+
+    if (pem && secret.len > 0)
+        job->key = PEM_read_bio_PrivateKey(pem, NULL, km_pem_passphrase, &secret);
+    if (!take_ca_certificate(job))
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "cannot open the invitation: it is damaged, or the master key was "
+                              "replaced since" KM_REMEDY "ask for a new one");
+
+    return encode_key(job, &error) == KM_OK ? CLI_OK : cli_fail(CLI_FAILED, &error);
+}
 
 static enum cli_exit request_certificate(struct enrollment *job)
 {
@@ -253,9 +349,14 @@ static enum cli_exit request_certificate(struct enrollment *job)
     Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(invitation_files_close) struct invitation_files files = {0};
     KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
-    KM_CLEANUP(identity_der_free) ProtobufCBinaryData public_key = identity_public_key(job->key);
+    KM_CLEANUP(identity_der_free) ProtobufCBinaryData public_key = {0};
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_error error = {0};
+
+    if (brings_key(job) && job->is_retry)
+        return take_ca_certificate(job) ? CLI_OK : refuse_to_replace(job->paths[KEY]);
+    if (!brings_key(job))
+        public_key = identity_public_key(job->key);
 
     body.public_key = public_key;
     body.is_retry = job->is_retry;
@@ -274,6 +375,8 @@ static enum cli_exit request_certificate(struct enrollment *job)
         return cli_fail(code, &error);
 
     job->history = reply->history;
+    if (brings_key(job))
+        return unlock_key(job, reply->certificate->key_passphrase);
     return identity_take_certificate(reply, job->identity.who, job->key, &job->cert);
 }
 
@@ -307,9 +410,9 @@ static BIO *format_conf(const struct enrollment *job)
     return client_settings_format(&(struct client_settings){
         .comment = comment,
         .cluster = job->invitation->cluster,
-        .certificate = file_names[CERTIFICATE],
-        .key = file_names[KEY],
-        .ca = file_names[CA],
+        .certificate = job->names[CERTIFICATE],
+        .key = job->names[KEY],
+        .ca = job->names[CA],
         .zone = job->zone,
         .history = job->history,
         .servers = job->invitation->servers,
@@ -373,9 +476,10 @@ static bool has_private_file(const struct enrollment *job, const char *path)
 
 static enum km_err write_files(struct enrollment *job, struct km_error *error)
 {
-    KM_CLEANUP(km_bio_freep) BIO *key = identity_key_pem(job->key);
     KM_CLEANUP(km_bio_freep) BIO *cert = identity_certificate_pem(job->cert);
     KM_CLEANUP(km_bio_freep) BIO *conf = format_conf(job);
+    const ProtobufCBinaryData chain =
+        brings_key(job) ? job->invitation->ca_certificate : identity_bio_bytes(cert);
 
     /* Keep what a finished run wrote, because it may have been edited since. */
     bool was_finished = job->is_retry && !km_file_exists(job->pending);
@@ -385,11 +489,12 @@ static enum km_err write_files(struct enrollment *job, struct km_error *error)
     bool has_key = has_private_file(job, job->paths[KEY]);
     bool has_pin = job->pin_file[0] == '\0' || has_private_file(job, job->pin_file);
 
-    KM_TRY(install_private(job, job->paths[KEY], identity_bio_bytes(key), error));
+    KM_TRY(install_private(job, job->paths[KEY], km_bytes(job->key_text.data, job->key_text.len),
+                           error));
     if (job->pin_file[0] != '\0' && !job->keeps_pin)
         KM_TRY(install_private(job, job->pin_file, job->invitation->pin, error));
     if (!keeps_certificate)
-        KM_TRY(install(job->paths[CERTIFICATE], 0644, identity_bio_bytes(cert), error));
+        KM_TRY(install(job->paths[CERTIFICATE], 0644, chain, error));
     if (!keeps_ca && !setup_file_equals(job->paths[CA], job->invitation->ca))
         KM_TRY(install(job->paths[CA], 0644, job->invitation->ca, error));
 
@@ -402,7 +507,8 @@ static enum km_err write_files(struct enrollment *job, struct km_error *error)
 
     KM_TRY(give_to_user(job, job->paths[CERTIFICATE], true /* is_public */, error));
     KM_TRY(give_to_user(job, job->paths[CONFIG], true /* is_public */, error));
-    mirror_update(job->paths[CONFIG], false /* is_check */);
+    if (!is_person(job))
+        mirror_update(job->paths[CONFIG], false /* is_check */);
 
     unlink(job->pending);
     job->is_unchanged = keeps_certificate && keeps_ca && keeps_servers && has_key && has_pin;
@@ -412,7 +518,13 @@ static enum km_err write_files(struct enrollment *job, struct km_error *error)
 
 static void print_outcome(const struct enrollment *job)
 {
+    const char *remark = is_person(job)
+                             ? "keep it secret"
+                             : "the application's user must be able to read it; see --user";
     char expiry[PKI_TIME_SIZE];
+
+    if (job->identity.role == KM_ROLE_CUSTODIAN)
+        remark = "it opens your share of the backups, so never lose it";
 
     km_print_hanging(stdout, 4,
                      "Enrolled %s, valid until %s.\n"
@@ -420,9 +532,7 @@ static void print_outcome(const struct enrollment *job)
                      "  private key:   %s (%s%s)\n",
                      job->identity.who, pki_format_time(X509_get0_notAfter(job->cert), expiry),
                      job->paths[CONFIG], job->keeps_conf ? " (settings kept)" : "", job->paths[KEY],
-                     job->user ? "owned by "
-                               : "the application's user must be able to read it; see --user",
-                     job->user ? job->user : "");
+                     job->user ? "owned by " : remark, job->user ? job->user : "");
     if (job->pin_file[0] != '\0')
         km_print_hanging(stdout, 4, "  user PIN:      %s (delete any copy of the invitation)\n",
                          job->pin_file);
@@ -502,20 +612,105 @@ static enum cli_exit find_user(struct enrollment *job)
     return CLI_OK;
 }
 
+/* --- the options that depend on the role --- */
+
+static enum cli_exit check_options(const struct enrollment *job)
+{
+    if (job->is_for_prometheus && job->identity.role != KM_ROLE_AUDITOR)
+        return KM_LOG_FAILURE(
+            CLI_USAGE,
+            "the invitation is for %s, but Prometheus needs an auditor's" KM_REMEDY
+            "ask for one of auditor/prometheus",
+            job->identity.who);
+    if (!job->key_uri)
+        return CLI_OK;
+
+    /* OpenSSL cannot open a custodian's share with a key in a token. */
+    if (job->identity.role != KM_ROLE_OFFICER)
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--key is only for officers" KM_REMEDY
+                              "an operator or auditor with a token uses `keymoot pki request`");
+    if (strncmp(job->key_uri, TOKEN_KEY_SCHEME, strlen(TOKEN_KEY_SCHEME)) != 0 ||
+        strstr(job->key_uri, "pin-value="))
+        return KM_LOG_FAILURE(CLI_USAGE, "--key is not a PKCS#11 URI, or has a PIN" KM_REMEDY
+                                         "give one such as 'pkcs11:token=card;object=ana'");
+    return CLI_OK;
+}
+
+static enum cli_exit apply_defaults(struct enrollment *job)
+{
+    const char *home = getenv("HOME");
+
+    if (job->is_for_prometheus && !job->dir) {
+        job->dir = PROMETHEUS_DIR;
+        job->user = job->user ? job->user : "prometheus";
+    }
+
+    /* A key for another user is a service's, which nobody can ask for a passphrase. */
+    if (is_person(job) && !job->lacks_passphrase && !job->user && !job->is_for_prometheus)
+        admin_key_prefer_passphrase();
+
+    if (!job->dir && is_person(job) && (!home || home[0] != '/'))
+        return KM_LOG_FAILURE(CLI_USAGE, "HOME is not set" KM_REMEDY "give --dir");
+    if (!job->dir && is_person(job)) {
+        snprintf(job->home_dir, sizeof(job->home_dir), "%s/keymoot", home);
+        job->dir = job->home_dir;
+    }
+
+    job->dir = job->dir ? job->dir : CLI_CONF_DIR;
+    return job->user ? find_user(job) : CLI_OK;
+}
+
+static enum cli_exit set_up_prometheus(const struct enrollment *job)
+{
+    struct km_error error = {0};
+
+    cli_options.config = job->paths[CONFIG];
+    KM_TRY(prometheus_update());
+    km_print(stdout, "Wrote the servers' addresses and certificates for Prometheus.\n");
+
+    if (timer_add(job->paths[CONFIG], &error) == KM_OK)
+        km_print(stdout, TIMER_UNIT " keeps them up to date.\n");
+    else
+        km_print(stdout,
+                 "When the servers change, run `keymoot renew --if-enrolled --config %s`.\n",
+                 KM_SHELL_WORD(job->paths[CONFIG]));
+    return CLI_OK;
+}
+
+/* The cluster learns of a certificate from the CA at its first use, which ends the invitation. */
+static enum cli_exit finish_person(const struct enrollment *job)
+{
+    if (job->is_for_prometheus)
+        return set_up_prometheus(job);
+    if (brings_key(job))
+        KM_TRY(server_list_update(job->paths[CONFIG], true /* is_new */));
+    if (job->identity.role != KM_ROLE_CUSTODIAN)
+        add_context(job);
+    return CLI_OK;
+}
+
 enum cli_exit cli_enroll(void)
 {
-    KM_CLEANUP(enrollment_fini) struct enrollment job = {.source = "-", .dir = CLI_CONF_DIR};
+    KM_CLEANUP(enrollment_fini) struct enrollment job = {.source = "-"};
     struct km_error error = {0};
     struct jwt_options workload = {0};
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &job.source, "FILE",
          .help = "the invitation, from `keymoot identity invite` (default: standard input)"},
         {"dir", KM_OPT_TEXT, &job.dir, "DIR",
-         .help = "where to write the files (default: " CLI_CONF_DIR ")"},
+         .help = "where to write the files (default: " CLI_CONF_DIR "; for a person, ~/keymoot)"},
         {"zone", KM_OPT_TEXT, &job.zone, "ZONE",
          .help = "this machine's zone, whose servers are preferred"},
         {"user", KM_OPT_TEXT, &job.user, "USER",
          .help = "the application's user, who gets the key and the PIN (default: the caller)"},
+        {"key", KM_OPT_TEXT, &job.key_uri, "URI",
+         .help = "for an officer: a P-256 key in a PKCS#11 token, in place of a new one"},
+        {"no-passphrase", KM_OPT_FLAG, &job.lacks_passphrase, NULL,
+         .help = "leave a person's key unencrypted"},
+        {"prometheus", KM_OPT_FLAG, &job.is_for_prometheus, NULL,
+         .help = "for an auditor: also write Prometheus's targets, in " PROMETHEUS_DIR
+                 " for the user prometheus"},
         {"force", KM_OPT_FLAG, &job.is_forced, NULL, .help = "replace existing files"},
         {"jwt", KM_OPT_TEXT, &workload.jwt, "FILE",
          .help = "instead of an invitation: the JWT of a pod or CI job; also env:VARIABLE"},
@@ -533,7 +728,9 @@ enum cli_exit cli_enroll(void)
               "certify it, and writes client.key, client.crt, ca.crt, client.conf and any "
               "TOKEN.pin. With an invitation, it adds a context for them, and has "
               "keymoot-renew.timer renew the certificate. Repeat the command if it "
-              "is interrupted.",
+              "is interrupted.\n"
+              "A person runs it on their own machine, and chooses a passphrase for the key. The "
+              "files are then named after the role, as in officer.key.",
               "web-1.invitation --zone a");
     if (job.zone && !km_is_name(job.zone))
         return KM_LOG_FAILURE(CLI_USAGE, "invalid zone '%s': expected " KM_NAME_SYNTAX, job.zone);
@@ -541,19 +738,23 @@ enum cli_exit cli_enroll(void)
     if (workload.jwt || workload.ca || workload.cluster || workload.servers.n > 0) {
         enum cli_exit code = CLI_USAGE;
 
-        if (job.user || strcmp(job.source, "-") != 0)
+        if (job.key_uri || job.is_for_prometheus)
+            km_log(KM_LOG_ERROR,
+                   "--jwt takes neither --key nor --prometheus" KM_REMEDY "leave them out");
+        else if (job.user || strcmp(job.source, "-") != 0)
             km_log(KM_LOG_ERROR, "--jwt takes neither an invitation nor --user" KM_REMEDY
                                  "leave them out, and run this command as the application's user");
         else
-            code = enroll_with_jwt(&workload, job.dir, job.zone, job.is_forced);
+            code = enroll_with_jwt(&workload, job.dir ? job.dir : CLI_CONF_DIR, job.zone,
+                                   job.is_forced);
 
         free(workload.servers.items);
         return code;
     }
 
-    if (job.user)
-        KM_TRY(find_user(&job));
     KM_TRY(invitation_read(job.source, false /* is_for_server */, &job.invitation, &job.identity));
+    KM_TRY(check_options(&job));
+    KM_TRY(apply_defaults(&job));
     KM_TRY(prepare_directory(&job));
     if (job.invitation->pin.len > 0)
         KM_TRY(choose_pin_file(&job));
@@ -564,13 +765,16 @@ enum cli_exit cli_enroll(void)
         return KM_LOG_FAILURE(CLI_FAILED, "%s" KM_REMEDY "repeat this command",
                               KM_ERROR_TEXT(&error));
 
-    if (job.identity.role == KM_ROLE_CLIENT)
+    if (!is_person(&job))
         saved_tokens_update(job.paths[CONFIG]);
 
     print_outcome(&job);
-    add_to_timer(&job);
-    add_context(&job);
     if (job.zone)
         check_zone(&job);
+    if (is_person(&job))
+        return finish_person(&job);
+
+    add_to_timer(&job);
+    add_context(&job);
     return CLI_OK;
 }

@@ -44,6 +44,7 @@ const struct km_further_effect km_further_effects[] = {
     FURTHER(OFFICER, BIT(ROTATE), CREATE, false, "if it changes a secret's format"),
     FURTHER(OFFICER, BIT(ROTATE), REVOKE, false, "with --compromised"),
     FURTHER(CLIENT, BIT(SET_PIN), RESET_PIN, true, "if C_InitPIN replaces a PIN"),
+    FURTHER(OFFICER, BIT(INVITE), POLICY, true, "if it invites an officer or custodian"),
     FURTHER(OPERATOR, BIT(HSM), DESTROY, true, "with hsm retire"),
     {0},
 };

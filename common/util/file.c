@@ -595,6 +595,14 @@ bool km_file_is_recent(const char *path, unsigned seconds)
     return stat(path, &st) == 0 && llabs((long long)time(NULL) - st.st_ctime) <= seconds;
 }
 
+const char *km_path_beside(const char *other, const char *name, char ret[PATH_MAX])
+{
+    const char *slash = strrchr(other, '/');
+
+    snprintf(ret, PATH_MAX, "%.*s%s", slash ? (int)(slash - other) + 1 : 0, other, name);
+    return ret;
+}
+
 bool km_path_absolute(const char *path, char ret[PATH_MAX])
 {
     char directory[PATH_MAX] = "";

@@ -126,6 +126,9 @@ uint64_t km_file_stamp(const char *path);
 /* True if the file that `path` leads to was modified or replaced within the last `seconds`. */
 bool km_file_is_recent(const char *path, unsigned seconds);
 
+/* Writes the path of `name` in the directory of the file `other`, and returns `ret`. */
+const char *km_path_beside(const char *other, const char *name, char ret[PATH_MAX]);
+
 /* Prefixes a relative `path` with the current directory. Symbolic links are not resolved, so that
  * they can be changed later. Returns false with errno set. */
 bool km_path_absolute(const char *path, char ret[PATH_MAX]) KM_CHECKED;

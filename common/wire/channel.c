@@ -97,8 +97,8 @@ enum km_err km_channel_verify_peer(struct km_channel *channel, X509 *cert)
         return refuse(channel, KM_ERR_IDENTITY, "certificate of another cluster");
     if (id.not_after < km_certificate_time_s())
         return refuse(channel, KM_ERR_IDENTITY, "certificate has expired");
-    if (id.is_enrolled && (id.role != KM_ROLE_CLIENT || !channel->is_issued))
-        return refuse(channel, KM_ERR_IDENTITY, "only clients can use an enrolled certificate");
+    if (id.is_enrolled && (id.role == KM_ROLE_SERVER || !channel->is_issued))
+        return refuse(channel, KM_ERR_IDENTITY, "only callers can use an enrolled certificate");
     if (id.is_enrolled && !channel->is_issued(channel->is_issued_arg, cert))
         return refuse(channel, KM_ERR_IDENTITY,
                       "certificate that this cluster did not issue, unless this server is not "

@@ -1,6 +1,6 @@
-# Web servers and a payment service, governed by three officers. Before you apply this file,
-# replace the cluster's name, the identities, the networks and the fingerprints. For a cluster that
-# is in use, start with `keymoot policy draft`, and copy sections from here.
+# Web servers and a payment service, governed by three officers. This is an example: start with
+# `keymoot policy init`, which writes the approvers, custodians and approvals, and copy other
+# sections from here.
 format: 1
 cluster: prod
 

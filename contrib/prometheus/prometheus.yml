@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # A Prometheus configuration that scrapes a keymoot cluster over TLS; see
-# docs/reference/monitoring.md. Change the targets. Relative paths begin at the directory of this
-# file.
+# docs/reference/monitoring.md. `keymoot enroll --prometheus` writes the files in keymoot/. Relative
+# paths begin at the directory of this file.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -24,10 +24,9 @@ scrape_configs:
     tls_config:
       # The /var/lib/keymoot/metrics.crt of every server, one after the other.
       ca_file: keymoot/metrics.crt
-      # From `keymoot pki issue auditor/prometheus`.
-      cert_file: keymoot/prometheus.crt
-      key_file: keymoot/prometheus.key
+      cert_file: keymoot/auditor.crt
+      key_file: keymoot/auditor.key
       # Every server's certificate has this name. It is not looked up.
       server_name: keymoot.internal
-    static_configs:
-      - targets: ["192.0.2.1:7002", "192.0.2.2:7002", "192.0.2.3:7002"]
+    file_sd_configs:
+      - files: [keymoot/servers/*.json]

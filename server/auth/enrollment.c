@@ -87,6 +87,17 @@ enum km_err km_enrollment_check_stamp(struct km_backend *backend, X509 *cert)
     return KM_OK;
 }
 
+/* The input has another length than those of the stamp and of the issuing key. */
+enum km_err km_enrollment_key_passphrase(struct km_backend *backend,
+                                         const uint8_t invitation[KM_TLS_KEY_LEN],
+                                         uint8_t ret[KM_KEY_PASSPHRASE_LEN])
+{
+    if (km_backend_mac(backend, "enrollment", KM_MAC_CURRENT, invitation, KM_TLS_KEY_LEN, ret) !=
+        KM_BE_OK)
+        return KM_ERR_CLOSED;
+    return KM_OK;
+}
+
 /* Returns NULL if `der` is not a P-256 key. */
 static EVP_PKEY *decode_key(ProtobufCBinaryData der)
 {
@@ -121,11 +132,10 @@ enum km_err km_enrollment_certify(struct km_backend *backend, const struct km_id
     KM_CLEANUP(km_issuer_fini) struct km_issuer issuer = {0};
     KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
 
-    if (identity->role != KM_ROLE_CLIENT)
-        return km_fail(
-            error, KM_ERR_ARG,
-            "the cluster issues certificates only to clients" KM_REMEDY
-            "administrators and servers get theirs from the offline CA (`keymoot pki issue`)");
+    if (identity->role == KM_ROLE_SERVER)
+        return km_fail(error, KM_ERR_ARG,
+                       "only the offline CA issues a server's certificate" KM_REMEDY
+                       "use `keymoot cluster invite`");
 
     KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = decode_key(public_key);
     ERR_clear_error();
@@ -145,6 +155,10 @@ enum km_err km_enrollment_verify(struct km_backend *backend, X509 *cert,
                                  const struct km_identity *claimed)
 {
     enum km_err err = KM_ERR_CLOSED;
+
+    /* The store does not list a workload's key, so a former server could give it any role. */
+    if (claimed->is_workload && claimed->role != KM_ROLE_CLIENT)
+        return KM_ERR_IDENTITY;
 
     ERR_set_mark();
     KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = derive_key(backend, claimed);

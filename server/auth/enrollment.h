@@ -18,11 +18,19 @@
 
 /* Issues a certificate of `identity` that expires in `days`.
  * `public_key` is a SubjectPublicKeyInfo in DER. The caller frees `*ret` with X509_free. Errors:
- * KM_ERR_ARG unless the identity is a client and the key is a valid, uncompressed point on P-256;
+ * KM_ERR_ARG for a server, or unless the key is a valid, uncompressed point on P-256;
  * KM_ERR_CLOSED, KM_ERR_CRYPTO. */
 enum km_err km_enrollment_certify(struct km_backend *backend, const struct km_identity *identity,
                                   ProtobufCBinaryData public_key, unsigned days, X509 **ret,
                                   struct km_error *error) KM_CHECKED;
+
+#define KM_KEY_PASSPHRASE_LEN 32
+
+/* Derives what encrypts the key in an operator's or auditor's invitation, whose own key has the
+ * fingerprint `invitation`. It changes with the master key. Errors: KM_ERR_CLOSED. */
+enum km_err km_enrollment_key_passphrase(struct km_backend *backend,
+                                         const uint8_t invitation[KM_TLS_KEY_LEN],
+                                         uint8_t ret[KM_KEY_PASSPHRASE_LEN]) KM_CHECKED;
 
 /* Turns `cert`, which km_enrollment_certify has issued for the workload `identity`, into its
  * certificate: adds its origin, its exact not_after and `jwt` (at most KM_JWT_MAX bytes), and signs

@@ -27,6 +27,7 @@
 #define OFFICER (1u << KM_ROLE_OFFICER)
 #define AUDITOR (1u << KM_ROLE_AUDITOR)
 #define ADMINS (OPERATOR | OFFICER | AUDITOR)
+#define CUSTODIAN (1u << KM_ROLE_CUSTODIAN)
 #define SERVER (1u << KM_ROLE_SERVER)
 #define REVIEWER (1u << 29)
 #define SYSTEM (1u << 30)

@@ -20,6 +20,7 @@
 #define KM_REVOCATION_REASON_MAX 200 /* bytes */
 #define KM_INVITATION_MAX_S (7 * 24 * 3600)
 #define KM_ENROLLED_DAYS_MAX 365
+#define KM_PERSON_DAYS_MAX 3653
 
 /* What the holder of a valid certificate may do. */
 enum km_standing {
@@ -72,3 +73,7 @@ Kml__ServerInvitation *km_store_server_invitation(struct km_store *store,
 
 /* Returns the entry for `key` in `record` (borrowed), or NULL. `record` may be NULL. */
 Kml__IdentityKey *km_identity_key(const Kml__Identity *record, ProtobufCBinaryData key);
+
+/* True if the invitation of `record`, which must have one, has been used. That of an operator or
+ * auditor enrolls no key, and ends when the cluster has seen a certificate with that name. */
+bool km_identity_has_used_invitation(const Kml__Identity *record);

@@ -11,7 +11,7 @@ from fixture.remedy import COMMANDS, mentions
 
 READ_ONLY = re.compile(
     r".* (check|checkpoint|draft|explain|history|list|report|search|show|status|verify)"
-    r"|cluster metrics|console|decrypt|doctor|encrypt|status"
+    r"|cluster metrics|console|decrypt|doctor|encrypt|policy init|status"
 )
 
 # Commands that messages name without advising them.

@@ -162,6 +162,16 @@ bool km_call_needs_approval(const struct km_call *call)
     return false;
 }
 
+unsigned km_call_votes_needed(const struct km_call *call)
+{
+    unsigned need = 0;
+
+    for (size_t i = 0; i < call->policy->n_approvals; i++)
+        if (applies_to(&call->policy->approvals[i], call))
+            need = MAX(need, call->policy->approvals[i].need);
+    return need;
+}
+
 static void list_rules(struct km_subject *subject)
 {
     const struct km_policy *policy = subject->call->policy;

@@ -42,6 +42,9 @@ struct km_subject {
 /* True if one of the policy's `approvals` matches an effect of the authorized call. */
 bool km_call_needs_approval(const struct km_call *call);
 
+/* Returns the highest `need` among those entries, or 0. */
+unsigned km_call_votes_needed(const struct km_call *call);
+
 /* Sets `*ret` to the subject of an authorized call, which the call owns, if it needs an approval.
  * Otherwise leaves it unchanged. Errors: out of memory; the request cannot be approved. */
 enum km_flow km_subject_of(struct km_call *call, struct km_subject **ret);

@@ -34,6 +34,8 @@ struct km_service_conf {
     /* Adds the metrics that the service does not keep itself; may be NULL. Any thread. */
     void (*collect_metrics)(void *arg, struct km_samples *samples);
     void *collect_metrics_arg;
+    const char *http_address; /* as in server.conf; NULL: none */
+    const char *data_dir;     /* has that port's certificate */
 
     bool is_hsm_for_master_key; /* [hsm] has mode = master-key, so there is no HSM back end */
 

@@ -41,6 +41,13 @@ Kml__IdentityKey *km_identity_key(const Kml__Identity *record, ProtobufCBinaryDa
     return NULL;
 }
 
+bool km_identity_has_used_invitation(const Kml__Identity *record)
+{
+    if (km_has_role(record->who, KM_ROLE_OPERATOR) || km_has_role(record->who, KM_ROLE_AUDITOR))
+        return record->n_keys > 0;
+    return record->invitation->used_by.len > 0;
+}
+
 /* Revoking a name revokes each of its known keys, so an unrevoked key was enrolled later. */
 static bool is_revoked(const struct km_state *state, const char *who, ProtobufCBinaryData key)
 {
@@ -571,6 +578,7 @@ bool km_apply_identity_enroll(struct km_state *state, const Kml__IdentityEnroll 
     entry->not_after_s = body->not_after_s;
     entry->invited_by = invitation.inviter->who;
     entry->days = invitation.days;
+    entry->certificate = body->certificate;
 
     invitation.used_by = body->key;
     draft.record.invitation = &invitation;

@@ -500,6 +500,10 @@ class Servers(DoctorTest):
         (self.pki / "bob.crt").touch()
         self.assertNotIn("timer will fail", self.doctor().stdout)
 
+        self.finds("warning", "backup", "does not export the audit log")
+        self.apply(f"echo AUDIT_CONFIG= >>{self.directory}/backup.conf")
+        self.assertNotIn("export the audit log", self.doctor().stdout)
+
         for quorum in 1, 2:
             self.apply(f"echo QUORUM={quorum} >>{self.directory}/backup.conf")
             self.assertEqual("no spare custodian" in self.doctor().stdout, quorum == 2)

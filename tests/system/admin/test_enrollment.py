@@ -405,11 +405,9 @@ class HostileHolders(EnrollmentTest):
         enrolled = connect_enrolled(self.cluster, directory)
         offline = self.cluster.connect("client/app")
 
-        self.assert_fails(as_officer(self.cluster, "invite", "officer/eve"), "offline CA")
-        for role in ("officer", "operator", "auditor", "custodian", "server"):
-            body = {"who": f"{role}/a", "public_key": other_key, "valid_s": 60, "days": 1}
-            reply = self.cluster.officer().call(identity_invite=body)
-            self.assert_refused(reply, "ARGUMENTS_BAD", "offline CA")
+        body = {"who": "server/a", "public_key": other_key, "valid_s": 60, "days": 1}
+        reply = self.cluster.officer().call(identity_invite=body)
+        self.assert_refused(reply, "ARGUMENTS_BAD", "offline CA")
 
         for client in (enrolled, offline):
             reply = client.call(identity_enroll={"public_key": other_key})

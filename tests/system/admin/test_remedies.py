@@ -403,10 +403,14 @@ class OneServer(RemedyTest):
         auditor = ["--ca-dir", "pki", "auditor/new"]
         self.assertIn("fetch the CA's files", self.refusal(None, "pki", "issue", *auditor))
 
+        message = self.refusal(OFFICER, "identity", "invite", "auditor/new")
+        self.assertIn("--ca-dir", message)
+        self.follow(message, "pki request", "auditor/new", "--cluster=prod", "--dir=new", who=None)
+
         subprocess.run("rm -r pki officer.*", shell=True, cwd=self.admin, check=True)
         (self.directory / "pki").unlink()
         (self.directory / "pki").symlink_to(offline / "pki")
         succeeded(self.administer("operator", "cluster", "status"))
 
-        message = self.refusal(OFFICER, "identity", "invite", "auditor/new")
+        message = self.refusal(None, "pki", "renew", "pki/new.crt", "--ca-dir", "pki")
         self.follow(message, "pki issue", *auditor, who=None)

@@ -152,7 +152,7 @@ class Site:
     def add_person(self, role, name):
         """Returns a new machine with NAME.key, NAME.crt, ca.crt and any NAME.conf in ADMIN."""
         machine = self.machines.boot(name)
-        guide = "guides/add-a-person.md"
+        guide = "certificates.md"
         request = "keymoot pki request {} --cluster prod --dir {}"
         machine.follow(guide, request, f"{role}/{name}", ADMIN)
         machine.shell(f"scp {ADMIN}/{name}.csr safe:")
@@ -172,8 +172,7 @@ class Site:
         guide = "guides/back-up.md"
         copy = "install -D -m 644 -t /etc/keymoot/custodians {}"
         self.a.follow(guide, copy, "alice.crt bob.crt carol.crt")
-        self.a.follow(guide, "cp /usr/share/doc/keymoot/examples/backup.conf /etc/keymoot")
-        self.a.follow(guide, f"mkdir -m 700 {BACKUPS}")
+        self.a.follow(guide, "keymoot backup schedule")
 
     # --- the policy and its officers ---
 

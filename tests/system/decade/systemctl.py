@@ -101,6 +101,6 @@ ACTIONS = {"start": [start], "enable": [start], "stop": [stop], "restart": [stop
 verb, *names = (word for word in sys.argv[1:] if not word.startswith("--"))
 if verb == "is-active":  # the test stands in for the timers
     sys.exit(0 if names[0].endswith(".timer") or os.path.exists(f"/run/{names[0]}.pid") else 3)
-for name in names:
+for name in (name for name in names if not name.endswith(".timer")):
     for action in ACTIONS[verb]:
         action(name.removesuffix(".service"))

@@ -168,7 +168,7 @@ class Guides(unittest.TestCase):
         self.site = site = Site(self)
         self.shares = ""
         self.reloads = 0
-        for name in ("a", "b", "c", "web", "mon", "dora", "erin", "safe"):
+        for name in ("a", "b", "c", "web", "mon", "dora", "safe"):
             site.machines.boot(name)
 
         self.follow("guides/deploy.md")
@@ -199,7 +199,6 @@ class Guides(unittest.TestCase):
         self.follow("guides/replace-the-ca.md")
         self.check_that_the_key_signs()
         site.a.shell(f"rm -r {ADMIN}/pki && cp -a new-pki {ADMIN}/pki")
-        self.follow("guides/replace-a-custodian.md")
         site.a.shell("systemctl start keymoot-backup")
         self.check_that_each_report_needs_the_ca_of_its_time()
 

@@ -240,6 +240,9 @@ def add_identities(cluster, part):
     enroll(cluster, f"client/{part}-revoked")
     succeeded(revoke(cluster, f"client/{part}-revoked", "--reason", "a stolen key"))
 
+    invitation = invite(cluster, f"custodian/{part}", "--ca-dir", cluster.directory / "pki")
+    succeeded(try_enroll(invitation, cluster.directory / f"custodian-{part}", "--no-passphrase"))
+
     admission = {"client": {"name": part, "key": bytes(32)}, "not_after_s": 1 << 32}
     admission |= {"token": "kmip", "key_namespace": part}
     require_ok(cluster.officer().call(kmip_admit=admission))

@@ -14,10 +14,11 @@ import urllib.request
 import pytest
 
 from fixture.approval import ApprovalTest, entry, id_in
+from fixture.enrollment import invite, succeeded, try_enroll
 from fixture.environment import SOURCE, TIMEOUT_S, wait_until
 from fixture.guide import GuideTest, Result
 from fixture.messages import GCM
-from .monitoring_case import MonitoringTest, Receiver, https_address, samples, total
+from .monitoring_case import MonitoringTest, Receiver, metrics_certificate, samples, total
 
 CONTRIB = SOURCE / "contrib/prometheus"
 RULES = (CONTRIB / "keymoot.rules.yml").read_text()
@@ -62,18 +63,18 @@ class Prometheus(MonitoringTest, ApprovalTest, GuideTest):
         self.addCleanup(process.kill)
         return process
 
+    def invite_prometheus(self):
+        ca = ["--ca-dir", self.cluster.directory / "pki"]
+        self.invitation = invite(self.cluster, "auditor/prometheus", *ca)
+
     def start_prometheus(self):
-        """Runs the sample configuration. Only its targets and intervals are changed."""
+        """Runs the sample configuration. Only its intervals and Alertmanager's address change."""
         directory = self.cluster.directory / "prometheus"
         shutil.copytree(CONTRIB, directory)
-        (directory / "keymoot").mkdir()
-        (directory / "keymoot/metrics.crt").write_text(self.trusted())
-        for path in self.files_of("auditor/prometheus"):
-            shutil.copy(path, directory / "keymoot")
+        succeeded(try_enroll(self.invitation, directory / "keymoot", "--prometheus"))
 
-        targets = ["%s:%d" % https_address(server) for server in self.cluster.servers]
         config = directory / "prometheus.yml"
-        text = re.sub(r"targets: .*", f"targets: {json.dumps(targets)}", config.read_text())
+        text = config.read_text()
         self.alertmanager = f"{self.cluster.servers[0].address[0]}:9093"
         config.write_text(text.replace("15s", "2s").replace("localhost:9093", self.alertmanager))
         rules = RULES.replace("for: 15m", "for: 0s").replace("[1h:1m]", "[1m:1s]")
@@ -163,6 +164,7 @@ class Prometheus(MonitoringTest, ApprovalTest, GuideTest):
         self.start_with_https(3, hsm=True)
         user = self.cluster.new_token()
         key = user.generate_aes()
+        self.invite_prometheus()
         self.start_prometheus()
         self.wait_for_data("sum(up) == 3")
 
@@ -190,9 +192,30 @@ class Prometheus(MonitoringTest, ApprovalTest, GuideTest):
         self.cluster.run("token", "unlock", "shared", "--all", config=officer)
         wait_until(lambda: self.query(firing) == [], "the alert clears")
 
+    def test_renewal_updates_the_targets_and_their_certificates(self):
+        self.start_with_https()
+        self.invite_prometheus()
+        (server,) = self.cluster.servers
+        directory = self.cluster.directory / "monitoring"
+        succeeded(try_enroll(self.invitation, directory, "--prometheus"))
+
+        first = self.trusted()
+        for suffix in "crt", "json":
+            shutil.copy(directory / f"servers/a.{suffix}", directory / f"servers/former.{suffix}")
+        server.stop()
+        metrics_certificate(server).unlink()
+        self.cluster.start()
+        self.wait_for_https(server)
+
+        self.cluster.run("renew", "--if-enrolled", config=directory / "auditor.conf")
+        self.assertNotEqual(self.trusted(), first)
+        self.assertEqual((directory / "metrics.crt").read_text(), self.trusted())
+        self.assertEqual({path.name for path in directory.glob("servers/*")}, {"a.crt", "a.json"})
+
     @pytest.mark.program("prometheus-alertmanager", "amtool")
     def test_officers_are_notified_of_approvals_noncompliant_keys_and_drift(self):
         self.start_with_https()
+        self.invite_prometheus()
         self.demand(entry("invite, destroy"))
         self.user = self.cluster.new_token()
         self.start_prometheus()
@@ -221,8 +244,8 @@ class Prometheus(MonitoringTest, ApprovalTest, GuideTest):
         retiring = "[{name: aes-128, until: 2020-01-01}, {name: aes-192, until: 2099-01-01}]"
         policy = self.policy.replace("client/other", "client/*")
         self.cluster.apply_policy(f"{policy}algorithms: {{retiring: {retiring}}}\n")
-        invite = "identity", "invite", "client/new", "--out", self.cluster.directory / "invitation"
-        approval = id_in(self.keymoot("officer/ana", *invite).stderr)
+        command = "identity", "invite", "client/new", "--out", self.cluster.directory / "invitation"
+        approval = id_in(self.keymoot("officer/ana", *command).stderr)
 
         notified("/officers", "KeymootPolicyDrift")
         self.assertIn(" 1 keys", notified("/officers", "KeymootKeysNoncompliant")["summary"])

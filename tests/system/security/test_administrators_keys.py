@@ -32,7 +32,7 @@ class AdministratorsKeys(BootstrapTest):
         self.assertFalse(self.admin.exists())
 
         self.create(*self.hsm_options(self.a))
-        self.assertEqual(self.plain_keys(), ["auditor.key"])
+        self.assertEqual(self.plain_keys(), [])
         self.assertFalse(any(PASSPHRASE.encode() in d for d in contents(self.a.directory).values()))
 
         copy = shutil.copytree(self.admin, self.cluster.directory / "copy")
@@ -53,6 +53,7 @@ class AdministratorsKeys(BootstrapTest):
         subprocess.run([*command, "-in", copy / "pki/ca.key"], check=True)
 
         # The timers and `doctor` ask for nothing.
+        succeeded(self.as_role("auditor", "audit", "export", launcher=UNATTENDED))
         backup = ["backup", "create", "--out", "first.kmb", "--quorum", "1", "--shares", "1"]
         process = self.as_role("operator", *backup, launcher=UNATTENDED)
         self.assertIn("backed up:   yes", succeeded(process).stdout)
@@ -95,7 +96,7 @@ class AdministratorsKeys(BootstrapTest):
         arguments = [*self.create_arguments(), *self.new_hsm(self.a)]
         for run in interruptions("kill", step=9):
             run([BUILD / "keymoot", *arguments])
-            self.assertEqual([name for name in self.plain_keys() if "auditor" not in name], [], run)
+            self.assertEqual(self.plain_keys(), [], run)
             if self.a.config.exists():
                 break
 
@@ -134,7 +135,7 @@ class AdministratorsKeys(BootstrapTest):
         self.assertIn("stray.key stays plain", " ".join(self.keymoot(*protect).stderr.split()))
         (people / "stray.key").unlink()
         succeeded(self.keymoot(*protect))
-        self.assertEqual(self.plain_keys(), ["auditor.key"])
+        self.assertEqual(self.plain_keys(), [])
         wait_until(lambda: self.cluster.status().is_master_key_encrypted, "the server notices")
 
         here = self.a.directory
@@ -148,7 +149,7 @@ class AdministratorsKeys(BootstrapTest):
             ["kmip", "issue", "gateway", "--host", "gateway.example", "--ca-dir", here / "kmip-ca"],
         ):
             succeeded(self.keymoot(*command))
-            self.assertEqual(self.plain_keys(), ["auditor.key"], command)
+            self.assertEqual(self.plain_keys(), [], command)
 
         self.assertIn("KEYMOOT SEALED KEY", (self.admin / "timer.key").read_text())
         succeeded(self.as_role("officer", "token", "list"))

@@ -177,6 +177,8 @@ class Requests:
         yield "membership", "operator", "cluster_auto_promote", {}
         yield "backup", "operator", "backup", {}
         yield "invite", "officer", "identity_invite", {"who": "client/a", "valid_s": 60, "days": 1}
+        person = {"who": "officer/new", "valid_s": 60, "days": 1}
+        yield "invite policy", "officer", "identity_invite", person
         yield "invite", "officer", "kmip_admit", admission
         yield "unlock", "officer", "token_unlock", {}
         yield "policy", "officer", "policy_apply", {"text": self.policy.encode()}
@@ -266,7 +268,7 @@ class AllOperations(ApprovalTest):
         path.write_text(self.policy.replace("rules:", rule))
 
         query = ["--file", path, "--json", who, "--action", action]
-        if action != "hsm":
+        if action not in ("hsm", "invite"):
             query += ["--token", "shared", "--owner"]
         shown = json.loads(self.cluster.run("policy", "explain", *query))
         return [each["rule"] for each in [shown, *shown["further_actions"]]]
@@ -284,7 +286,7 @@ class AllOperations(ApprovalTest):
 
     def test_limits_and_alerts_count_a_request_as_each_of_its_actions(self):
         # No limit applies to an officer's change of the policy.
-        rows = [row for row in self.rows if row[0] != "policy"]
+        rows = [(actions.replace("policy", ""), *request) for actions, *request in self.rows]
         expected = set()
 
         for number, (actions, role, operation, body) in enumerate(rows):

@@ -103,7 +103,7 @@ class PinnedCustodians(ApprovalTest):
             shutil.copy(self.certificate(name), installed)
         self.check_the_timer()
 
-        # Two steps of docs/guides/replace-a-custodian.md come too early here.
+        # The timer fails until the policy and its certificates agree again.
         shutil.copy(self.certificate("erin"), installed)
         self.check_the_timer("does not pin these custodians")
         self.pin([*PINNED, "erin"])

@@ -21,7 +21,7 @@ PERMITTED = {
         cluster_status cluster_add cluster_remove cluster_assign cluster_auto_promote
         cluster_invite cluster_move cluster_set cluster_transfer cluster_upgrade
         hsm_retire hsm_reset hsm_survey policy_get metrics
-        alert_list identity_list approval_list approval_reject trash_list""",
+        alert_list identity_list approval_list approval_reject trash_list identity_enroll""",
     "officer": """token_list server_list client_register key_list key_show key_state token_set
         token_create token_delete token_unlock pin_reset key_destroy key_restore
         trash_list trash_erase
@@ -30,14 +30,14 @@ PERMITTED = {
         secret_put secret_delete
         cluster_status master_key_status policy_get policy_apply metrics
         alert_list alert_clear audit_heads audit_read
-        identity_list identity_invite identity_revoke kmip_admit
+        identity_list identity_invite identity_revoke identity_enroll identity_renew kmip_admit
         approval_list approval_approve approval_reject""",
     "server": """token_list server_list key_list hsm_check hsm_survey hsm_list hsm_adopt hsm_remove
-        hsm_relay cluster_join audit_copy review_get review_finish""",
+        hsm_relay cluster_join audit_copy review_get review_finish cluster_status metrics""",
     "auditor": """token_list server_list key_list key_show cluster_status master_key_status
         policy_get metrics alert_list audit_heads audit_read
-        identity_list approval_list trash_list""",
-    "custodian": "",
+        identity_list identity_enroll approval_list trash_list""",
+    "custodian": "server_list identity_enroll identity_renew",
 }
 
 OPERATIONS = [field.name for field in wire.Request.DESCRIPTOR.oneofs_by_name["op"].fields]

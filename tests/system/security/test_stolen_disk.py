@@ -28,7 +28,7 @@ class StolenDisk(BootstrapTest):
         a, b, pki = self.a, self.b, self.cluster.directory / "pki"
         self.create(*self.new_hsm(a))
         self.join(b, self.invite(b), *self.new_hsm(b))
-        self.assertEqual(plain_keys(a.directory), ["auditor.key"])
+        self.assertEqual(plain_keys(a.directory), [])
 
         # The fixture puts its clients' keys beside the CA's.
         pki.unlink()
@@ -46,15 +46,14 @@ class StolenDisk(BootstrapTest):
         # The token's directory stands for the device. Its PIN stays on the disk.
         a.stop()
         hsm = (a.directory / "hsm/tokens").rename(self.cluster.directory / "device")
-        self.assertEqual(plain_keys(a.directory), ["auditor.key"])
+        self.assertEqual(plain_keys(a.directory), [])
         self.assertFalse(any(secret in data for data in contents(a.directory).values()))
         for command in commands:
             process = self.keymoot(*command, launcher=UNATTENDED)
             self.assert_fails(process, "is encrypted under the HSM")
 
         # The member key opens the peer port only together with a server's TLS key.
-        for suffix in "crt", "key":
-            shutil.copy(self.admin / f"auditor.{suffix}", pki / f"stolen.{suffix}")
+        self.cluster.config("auditor/stolen")
         with self.assertRaises(OSError):
             Peer(self.cluster, b, "stolen", a.id, member_key(a))
 
@@ -64,7 +63,7 @@ class StolenDisk(BootstrapTest):
             with self.assertRaises(ConnectionRefusedError):
                 socket.create_connection((a.address[0], port))
 
-        # The auditor's key needs no hardware, so `doctor` uses it instead of the operator's.
+        # `doctor` names the cause once, and asks for no administrator's passphrase.
         report = self.keymoot("doctor", "--dir", a.directory, "--timeout", "1").stdout
         self.assertIn("repair the HSM", report)
         self.assertNotIn("operator.key", report)

@@ -7,6 +7,7 @@
 
 #include "common/client/client.h"
 #include "common/util/clock.h"
+#include "common/util/file.h"
 #include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
@@ -26,6 +27,7 @@
 #define RELAYS_PER_S 30 /* for each identity */
 #define ENDORSEMENT_MARGIN_MS 50
 #define STATE_DIGEST_LEN 32
+#define HTTP_CERTIFICATE_MAX 4096
 
 const char *km_member_role_text(int role)
 {
@@ -359,10 +361,32 @@ static enum km_flow execute_server_list(struct km_call *call)
 
 KM_DEFINE_OP(km_op_server_list, km_effects_of_operation, .execute = execute_server_list);
 
+/* No CA certifies the monitoring port, so Prometheus's machine gets its certificate here. */
+static enum km_flow describe_endpoint(struct km_call *call)
+{
+    const struct km_service_conf *conf = &call->service->conf;
+    Kmw__MetricsReply out = KMW__METRICS_REPLY__INIT;
+    ProtobufCBinaryData *certificate = &out.http_certificate;
+    char path[PATH_MAX];
+
+    if (!conf->http_address)
+        return km_call_reply(call, &out.base);
+
+    out.http_address = (char *)conf->http_address;
+    snprintf(path, sizeof(path), "%s/metrics.crt", conf->data_dir);
+    if (km_file_read(path, HTTP_CERTIFICATE_MAX, &certificate->data, &certificate->len, NULL) ==
+        KM_OK)
+        KM_CHECK_MEMORY(call, km_call_own(call, certificate->data, certificate->len));
+    return km_call_reply(call, &out.base);
+}
+
 /* Collecting takes up to milliseconds, so it runs on the compute pool. That is available even while
  * requests that wait for a quorum fill the blocking pool. */
 static enum km_flow execute_metrics(struct km_call *call)
 {
+    if (call->in->metrics->wants_endpoint)
+        return describe_endpoint(call);
+
     struct km_samples *samples = km_call_alloc(call, 1, sizeof(*samples));
 
     KM_CHECK_MEMORY(call, samples);

@@ -3,11 +3,19 @@
  * Invitation, enrollment, renewal and the exchange of a workload's JWT. Each certifies a public
  * key; no server sees a private one. Except for a workload's, a certificate is of use only once the
  * log lists its key. The handlers run on a thread that may block.
+ *
+ * Officers and custodians enroll keys of their own, which the policy then pins. Operators sign what
+ * is verified without the cluster, and monitoring must work without a quorum. So they and auditors
+ * never enroll a key: their invitation has one that the CA has certified, which the cluster
+ * unlocks.
  */
+#include "common/crypto/ca_consent.h"
 #include "common/policy/workload.h"
 #include "common/util/hex.h"
 #include "common/wire/message.h"
+#include "server/auth/enrollment.h"
 #include "server/service/call/caller.h"
+#include "server/service/governance/approval_subject.h"
 #include "server/service/ops/operations.h"
 #include "server/service/state/issuer_keys.h"
 #include "server/store/store_identity.h"
@@ -18,6 +26,8 @@
 #include <string.h>
 
 #define DAY_S (24 * 3600)
+#define PEOPLE_LEVEL 5 /* servers of lower levels refuse their certificates */
+#define PERSON_VOTES_MIN 2
 
 /* A new certificate. It lives in the call's memory. */
 struct issued {
@@ -41,7 +51,48 @@ static enum km_flow issue(struct km_call *call, const struct km_identity *subjec
     return KM_FLOW_CONTINUE;
 }
 
+static bool is_pinned_role(const char *who)
+{
+    return km_has_role(who, KM_ROLE_OFFICER) || km_has_role(who, KM_ROLE_CUSTODIAN);
+}
+
+static bool is_certified_by_ca(const char *who)
+{
+    return km_has_role(who, KM_ROLE_OPERATOR) || km_has_role(who, KM_ROLE_AUDITOR);
+}
+
+/* Adds the key's passphrase to `reply`, for the invitation with the fingerprint `invitation`. */
+static enum km_flow add_key_passphrase(struct km_call *call, const uint8_t *invitation,
+                                       Kmw__CertificateReply *reply)
+{
+    uint8_t *passphrase = km_call_alloc(call, KM_KEY_PASSPHRASE_LEN, 1);
+    KM_CHECK_MEMORY(call, passphrase);
+
+    enum km_err err = km_enrollment_key_passphrase(call->service->backend, invitation, passphrase);
+    if (err)
+        return km_call_err(call, err, "deriving the invitation's passphrase");
+
+    reply->key_passphrase = km_bytes(passphrase, KM_KEY_PASSPHRASE_LEN);
+    return KM_FLOW_CONTINUE;
+}
+
 /* --- invitation --- */
+
+static enum km_flow parse_person(struct km_call *call)
+{
+    const Kmw__IdentityInvite *in = call->in->identity_invite;
+
+    /* A replacement would revoke a key without the votes and checks of a revocation. */
+    if (in->may_replace)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "an invitation does not replace a person's key" KM_REMEDY
+                          "revoke that with `keymoot identity revoke`");
+    if (in->days == 0 || in->days > KM_PERSON_DAYS_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a certificate is valid for 1 to 3653 days");
+
+    km_call_audit_number(call, "ca_consent", in->ca_consent.len > 0);
+    return KM_FLOW_CONTINUE;
+}
 
 static enum km_flow parse_invite(struct km_call *call)
 {
@@ -54,13 +105,87 @@ static enum km_flow parse_invite(struct km_call *call)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a KMIP client is admitted by its certificate");
     if (in->valid_s == 0 || in->valid_s > KM_INVITATION_MAX_S)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "an invitation is valid for 1 second to 7 days");
-    if (in->days == 0 || in->days > KM_ENROLLED_DAYS_MAX)
+    if (target.role == KM_ROLE_CLIENT && (in->days == 0 || in->days > KM_ENROLLED_DAYS_MAX))
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a certificate is valid for 1 to 365 days");
 
     km_call_audit_text(call, "target", in->who);
     km_call_audit_number(call, "valid_s", in->valid_s);
     km_call_audit_number(call, "days", in->days);
     km_call_audit_number(call, "replace", in->may_replace);
+    return target.role == KM_ROLE_CLIENT ? KM_FLOW_CONTINUE : parse_person(call);
+}
+
+/* Rules for `officer/` followed by a star apply to a new officer, as after a change of the policy.
+ */
+static void effects_of_invite(struct km_call *call, struct km_effects *effects)
+{
+    km_effects_add_operation(effects);
+    if (is_pinned_role(call->in->identity_invite->who))
+        km_effects_add(effects, (struct km_effect){.action = KM_ACTION_POLICY, .is_implied = true});
+}
+
+/* The CA's signature differs in each run of the command. */
+static void describe_invite(struct km_subject *subject)
+{
+    Kmw__IdentityInvite *request = km_call_alloc(subject->call, 1, sizeof(*request));
+
+    km_subject_describe_arguments(subject);
+    if (!request) {
+        subject->has_failed = true;
+        return;
+    }
+
+    *request = *subject->call->in->identity_invite;
+    request->ca_consent = (ProtobufCBinaryData){0};
+    subject->request = &request->base;
+}
+
+/* Whatever the policy says, no officer alone creates another. */
+static enum km_flow check_consent(struct km_call *call, const char *uri)
+{
+    const Kmw__IdentityInvite *in = call->in->identity_invite;
+    const char *ca = call->service->conf.credentials.ca;
+
+    if (in->ca_consent.len == 0 && km_call_votes_needed(call) >= PERSON_VOTES_MIN)
+        return KM_FLOW_CONTINUE;
+    if (in->ca_consent.len == 0)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "inviting an officer or custodian takes the offline CA's key, or a "
+                          "policy that demands two votes for it" KM_REMEDY "add --ca-dir");
+    if (!ca || !km_ca_consent_verify(ca, uri, in->public_key, in->ca_consent))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "no CA that this server trusts has signed the invitation" KM_REMEDY
+                          "check --ca-dir");
+    return KM_FLOW_CONTINUE;
+}
+
+static bool note_history(void *is_used, ProtobufCBinaryData who, const void *value)
+{
+    const Kml__Identity *record = value;
+
+    (void)who;
+    *(bool *)is_used = record->n_keys > 0 || record->revocation;
+    return true;
+}
+
+static enum km_flow check_person(struct km_call *call, const struct km_identity *person)
+{
+    struct km_store *store = call->service->store;
+    bool is_used = false;
+
+    if (km_store_feature_level(store) < PEOPLE_LEVEL)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "inviting a person needs feature level %d" KM_REMEDY
+                          "ask an operator to run `keymoot cluster upgrade`",
+                          PEOPLE_LEVEL);
+    if (is_pinned_role(person->who))
+        return check_consent(call, person->uri);
+
+    km_store_table_peek(store, KM_TABLE_IDENTITIES, person->who, strlen(person->who), note_history,
+                        &is_used);
+    if (is_used)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the name %s has been used" KM_REMEDY "choose another", person->who);
     return KM_FLOW_CONTINUE;
 }
 
@@ -84,6 +209,8 @@ static enum km_flow execute_invite(struct km_call *call)
     struct issued *issued = NULL;
 
     KM_STEP(issue_invitation(call, &issued));
+    if (issued->identity.role != KM_ROLE_CLIENT)
+        KM_STEP(check_person(call, &issued->identity));
 
     body.who = in->who;
     body.key = km_bytes(issued->identity.tls_key, KM_TLS_KEY_LEN);
@@ -100,11 +227,13 @@ static enum km_flow reply_invite(struct km_call *call, const Kml__Result *result
 
     (void)result;
     KM_STEP(issue_invitation(call, &issued));
+    if (is_certified_by_ca(issued->identity.who))
+        KM_STEP(add_key_passphrase(call, issued->identity.tls_key, &issued->reply));
     return km_call_reply(call, &issued->reply.base);
 }
 
-KM_DEFINE_OP(km_op_identity_invite, km_effects_of_operation, .parse = parse_invite,
-             .execute = execute_invite, .reply = reply_invite);
+KM_DEFINE_OP(km_op_identity_invite, effects_of_invite, .parse = parse_invite,
+             .describe = describe_invite, .execute = execute_invite, .reply = reply_invite);
 
 /* --- enrollment and renewal --- */
 
@@ -113,6 +242,7 @@ struct lifetimes {
     Kml__Credential caller;
     unsigned invited_days;
     unsigned enrolled_days;
+    bool is_invitation_used;
 };
 
 static bool read_lifetimes(void *arg, ProtobufCBinaryData who, const void *value)
@@ -126,6 +256,8 @@ static bool read_lifetimes(void *arg, ProtobufCBinaryData who, const void *value
         ret->enrolled_days = entry->days;
     else if (record->invitation)
         ret->invited_days = record->invitation->days;
+
+    ret->is_invitation_used = record->invitation && km_identity_has_used_invitation(record);
     return true;
 }
 
@@ -147,6 +279,20 @@ static void audit_certificate(struct km_call *call, const struct issued *issued)
     km_call_audit_text(call, "new_serial", issued->identity.serial);
 }
 
+static enum km_flow unlock_certified_key(struct km_call *call)
+{
+    Kmw__CertificateReply reply = KMW__CERTIFICATE_REPLY__INIT;
+
+    if (lifetimes_of(call).is_invitation_used)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the invitation has been used" KM_REMEDY
+                          "if not by you, have an officer run `keymoot identity revoke %s`",
+                          call->identity->who);
+
+    KM_STEP(add_key_passphrase(call, call->identity->tls_key, &reply));
+    return km_call_reply(call, &reply.base);
+}
+
 static enum km_flow execute_enroll(struct km_call *call)
 {
     const Kmw__IdentityEnroll *in = call->in->identity_enroll;
@@ -156,6 +302,8 @@ static enum km_flow execute_enroll(struct km_call *call)
 
     if (days == 0)
         return km_call_rv(call, CKR_ACTION_PROHIBITED, "enrolling requires an invitation");
+    if (is_certified_by_ca(call->identity->who))
+        return unlock_certified_key(call);
 
     KM_STEP(issue(call, call->identity, in->public_key, days, &issued));
 
@@ -164,6 +312,8 @@ static enum km_flow execute_enroll(struct km_call *call)
     body.not_before_s = (uint64_t)issued->identity.not_before;
     body.not_after_s = (uint64_t)issued->identity.not_after;
     body.is_retry = in->is_retry;
+    if (call->identity->role == KM_ROLE_CUSTODIAN)
+        body.certificate = issued->reply.certificate;
 
     audit_certificate(call, issued);
     KM_STEP(km_change_require(call, &body.base));

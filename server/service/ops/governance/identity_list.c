@@ -78,6 +78,7 @@ static void add_key(Kmw__IdentityListReply *out, const Kml__Identity *record,
     info->serial = key->serial;
     info->expires_s = key->not_after_s;
     info->invited_by = key->invited_by;
+    info->certificate = key->certificate;
     info->token = key->token;
     info->key_namespace = key->key_namespace;
     if (record->invitation && km_bytes_equal(record->invitation->used_by, key->key))
@@ -119,7 +120,7 @@ static void add_record(struct km_call *call, Kmw__IdentityListReply *out,
     for (size_t i = 0; i < record->n_keys && i < KM_IDENTITY_KEYS_MAX; i++)
         add_key(out, record, record->keys[i], now_ms);
 
-    if (invitation && invitation->used_by.len == 0 && invitation->inviter) {
+    if (invitation && !km_identity_has_used_invitation(record) && invitation->inviter) {
         const char *state = invitation_state(call, record, now_ms);
         Kmw__IdentityInfo *info = add_entry(out, record->who, state, record->suspension);
 
