@@ -121,6 +121,7 @@ cli_libkmcli_a_SOURCES = \
 	cli/doctor/findings.c \
 	cli/doctor/kmip.c \
 	cli/doctor/probe.c \
+	cli/doctor/production.c \
 	cli/doctor/renewal.c \
 	cli/doctor/secrets.c \
 	cli/doctor/server_check.c \

@@ -348,6 +348,21 @@ static void check_hsm_is_in_use(struct doctor *doctor)
     }
 }
 
+/* Such a server cannot use the keys that are in the others' HSMs. */
+static void check_servers_without_hsm(struct doctor *doctor, const struct doctor_view *view)
+{
+    DOCTOR_EACH_PROBE (probe, view) {
+        const Kmw__ClusterStatusReply *status = doctor_status_of(probe);
+
+        if (!status || status->hsm || doctor_is_former_member(view, probe))
+            continue;
+
+        doctor_add(doctor, DOCTOR_WARNING, "server %s has no HSM for keys, unlike other servers",
+                   probe->server.name);
+        doctor_remedy(doctor, "give it one (docs/guides/use-hsms.md), or remove it");
+    }
+}
+
 static void describe_hsms(struct doctor *doctor, const struct cluster_hsms *working)
 {
     if (doctor->worst != DOCTOR_OK)
@@ -377,6 +392,9 @@ void doctor_check_hsms(struct doctor *doctor)
     bool encrypts_master_key = is_hsm_for_master_key(&doctor->views[DOCTOR_SERVER]);
 
     check_hsm_is_in_use(doctor);
+    if (working.n_servers > 0)
+        check_servers_without_hsm(doctor, view);
+
     DOCTOR_EACH_PROBE (probe, view) {
         if (!probe->list || doctor_is_former_member(view, probe))
             continue;
@@ -435,7 +453,7 @@ static void check_takeover(struct doctor *doctor, const char *zone, unsigned tim
     double free_places = 0;
     double per_second = 0;
 
-    DOCTOR_EACH_PROBE (probe, &doctor->views[DOCTOR_ADMIN]) {
+    DOCTOR_EACH_PROBE (probe, doctor->reporter) {
         const Kmw__Server *member = find_sender(&doctor->report, probe->status_reply);
         if (!probe->metrics_reply || !member)
             continue;

@@ -50,6 +50,7 @@ static const struct {
     {"zones", doctor_check_zones},
     {"server-list", doctor_check_server_list},
     {"kmip", doctor_check_kmip},
+    {"production", doctor_check_production},
 };
 
 static const char *const status_names[] = {
@@ -116,16 +117,15 @@ bool doctor_require_answer(struct doctor *doctor, const char *what)
 
 bool doctor_require_status(struct doctor *doctor, const char *what)
 {
-    const struct doctor_view *admin = &doctor->views[DOCTOR_ADMIN];
-    const char *why = "no server has answered the administrator";
+    const char *why = "no server has sent its status";
     char text[KM_ERROR_TEXT_MAX];
 
     if (doctor->report.status)
         return true;
 
-    if (admin->path[0] == '\0')
+    if (doctor->reporter->path[0] == '\0')
         why = "needs an administrator's certificate (--context)";
-    DOCTOR_EACH_PROBE (probe, admin)
+    DOCTOR_EACH_PROBE (probe, doctor->reporter)
         if (probe->status_error.cause[0] != '\0')
             why = km_error_text(&probe->status_error, text);
 
@@ -275,6 +275,8 @@ enum cli_exit cli_doctor(void)
          .help = "an administrator's or application's configuration (default: $KEYMOOT_CONF)"},
         {"dir", KM_OPT_TEXT, &doctor.dir, "DIR",
          .help = "where server.conf, client.conf and admin/ are (default: " CLI_CONF_DIR ")"},
+        {"production", KM_OPT_FLAG, &doctor.is_production, NULL,
+         .help = "also demand HSMs, monitoring ports, a backup and an offline CA"},
         {"user", KM_OPT_TEXT, &user, "USER",
          .help = "the user that the server runs as (default: as for `keymootd --check`)"},
         {"timeout", KM_OPT_NUMBER, &cli_options.timeout_s, "SECONDS",
@@ -285,7 +287,8 @@ enum cli_exit cli_doctor(void)
     cli_options.timeout_s = DEFAULT_TIMEOUT_S;
     cli_parse(options,
               "Checks this machine as a server, an application machine or both, and prints a "
-              "remedy for each problem. An administrator's certificate adds the checks of the "
+              "remedy for each problem. On a server, or with an administrator's certificate, it "
+              "also checks the "
               "whole cluster. Run it as root on a server, and as the application's user elsewhere. "
               "It changes no file, but logs in to the token of the application's context.\n"
               "The exit status is 0 if all is well, 7 after warnings and 8 after errors.",

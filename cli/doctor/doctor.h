@@ -37,8 +37,9 @@ struct doctor_probe {
 
     const Kmw__ServerListReply *list; /* NULL if the server has not answered */
     Kmw__Reply *list_reply;
-    Kmw__Reply *tokens_reply; /* NULL unless the server has listed the tokens */
-    Kmw__Reply *status_reply; /* only for an administrator */
+    Kmw__Reply *tokens_reply;   /* NULL unless the server has listed the tokens */
+    Kmw__Reply *status_reply;   /* for an administrator or, without one, for a server */
+    Kmw__Reply *endpoint_reply; /* likewise, with --production */
     struct km_error status_error;
     Kmw__Reply *metrics_reply; /* likewise */
     uint64_t n_hsm_keys;       /* of the cluster; asked only of a server in master-key mode */
@@ -74,11 +75,13 @@ struct doctor_view {
 
 struct doctor {
     const char *dir;
+    bool is_production;
     struct doctor_view views[DOCTOR_ROLES];
     const struct doctor_view *best; /* the first view to which a server has answered, or NULL */
     json_t *server_check;           /* the output of `keymootd --check --json`, or NULL */
 
-    /* With an administrator's certificate; otherwise report.status is NULL. */
+    /* With an administrator's or a server's certificate; otherwise report.status is NULL. */
+    const struct doctor_view *reporter; /* the view with that certificate; never NULL */
     struct cluster_report report;
     Kmw__Reply *report_replies[KM_SERVERS_MAX];
 
@@ -198,6 +201,10 @@ void doctor_check_server_list(struct doctor *doctor);
 /* --- an application's enrolled certificate (renewal.c); likewise --- */
 
 void doctor_check_renewal(struct doctor *doctor);
+
+/* --- with --production (production.c); likewise --- */
+
+void doctor_check_production(struct doctor *doctor);
 
 /* --- a KMIP gateway (kmip.c); likewise --- */
 

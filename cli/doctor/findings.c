@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Gathers the findings that `keymoot doctor` displays. Only an administrator gets them from the
- * servers, so it also applies the health rules to what any other certificate learns. Main thread.
+ * Gathers the findings that `keymoot doctor` displays. Only an administrator or a server gets them
+ * from the servers, so it also applies the health rules to what any other certificate learns. Main
+ * thread.
  */
 #include "config.h"
 
@@ -47,7 +48,7 @@ static void check_histories(const struct doctor *doctor, const struct km_finding
 
 const struct doctor_view *doctor_hsm_view(const struct doctor *doctor)
 {
-    return &doctor->views[doctor->report.status ? DOCTOR_ADMIN : DOCTOR_SERVER];
+    return doctor->report.status ? doctor->reporter : &doctor->views[DOCTOR_SERVER];
 }
 
 /* Returns NULL unless the server is a member that has answered and has an HSM. */
@@ -89,7 +90,7 @@ static void check_hsms(const struct doctor *doctor, const struct km_findings *fi
 /* Without --config, the command in a remedy would use an application's configuration. */
 static void add_operator_config(const struct doctor *doctor, json_t *finding)
 {
-    const struct doctor_view *admin = &doctor->views[DOCTOR_ADMIN];
+    const struct doctor_view *admin = doctor->reporter;
     const struct km_health_rule *rule = km_health_find_rule(km_json_text(finding, "topic"));
     const char *remedy = km_json_text(finding, "remedy");
     int len = (int)strlen(remedy);

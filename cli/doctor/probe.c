@@ -28,6 +28,7 @@ struct task {
     struct doctor_probe *probe;
     unsigned timeout_ms;
     bool wants_status;
+    bool wants_endpoint;
     pthread_t thread;
 };
 
@@ -131,6 +132,7 @@ void doctor_view_fini(struct doctor_view *view)
         kmw__reply__free_unpacked(probe->list_reply, NULL);
         kmw__reply__free_unpacked(probe->tokens_reply, NULL);
         kmw__reply__free_unpacked(probe->status_reply, NULL);
+        kmw__reply__free_unpacked(probe->endpoint_reply, NULL);
         kmw__reply__free_unpacked(probe->metrics_reply, NULL);
     }
 
@@ -258,6 +260,18 @@ static void fetch_as_administrator(struct km_client *client, struct doctor_probe
     probe->metrics_reply = fetch(client, &metrics.base, NULL);
 }
 
+static void fetch_endpoint(struct km_client *client, struct doctor_probe *probe)
+{
+    Kmw__Metrics body = KMW__METRICS__INIT;
+
+    body.wants_endpoint = true;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = fetch(client, &body.base, NULL);
+
+    /* An earlier release sends its metrics instead. */
+    if (reply && reply->metrics->n_families == 0)
+        probe->endpoint_reply = KM_TAKE(reply);
+}
+
 static void *probe_client_port(void *arg)
 {
     const struct task *task = arg;
@@ -272,6 +286,8 @@ static void *probe_client_port(void *arg)
 
     if (task->wants_status)
         fetch_as_administrator(client, probe);
+    if (task->wants_endpoint && probe->status_reply)
+        fetch_endpoint(client, probe);
     if (probe->list->is_serving && !cluster_has_role(client, KM_ROLE_SERVER))
         fetch_tokens(client, task);
     return NULL;
@@ -394,7 +410,8 @@ static void run_probes(struct doctor *doctor, size_t done[DOCTOR_ROLES], unsigne
             struct task task = {.view = view,
                                 .probe = &view->probes[done[role]],
                                 .timeout_ms = timeout_ms,
-                                .wants_status = role == DOCTOR_ADMIN};
+                                .wants_status = view == doctor->reporter,
+                                .wants_endpoint = doctor->is_production};
 
             start_task(&tasks[n++], task, probe_client_port);
             if (task.probe->peer_address[0] != '\0')
@@ -492,12 +509,11 @@ static void compare_histories(struct doctor_view *view)
 
 static void make_report(struct doctor *doctor)
 {
-    const struct doctor_view *admin = &doctor->views[DOCTOR_ADMIN];
-    const Kmw__ClusterStatusReply *status = best_status(admin);
+    const Kmw__ClusterStatusReply *status = best_status(doctor->reporter);
 
     doctor->report = (struct cluster_report){status, doctor->report_replies};
     for (size_t i = 0; status && i < status->n_servers; i++) {
-        const struct doctor_probe *probe = find_probe(admin, status->servers[i]->name);
+        const struct doctor_probe *probe = find_probe(doctor->reporter, status->servers[i]->name);
 
         doctor->report_replies[i] = probe ? probe->status_reply : NULL;
     }
@@ -506,6 +522,9 @@ static void make_report(struct doctor *doctor)
 void doctor_probe_all(struct doctor *doctor, unsigned timeout_ms)
 {
     size_t done[DOCTOR_ROLES] = {0};
+    bool asks_as_server = !doctor->views[DOCTOR_ADMIN].tls && doctor->views[DOCTOR_SERVER].tls;
+
+    doctor->reporter = &doctor->views[asks_as_server ? DOCTOR_SERVER : DOCTOR_ADMIN];
 
     /* Ask the configured servers first, and then the further members that they name. */
     run_probes(doctor, done, timeout_ms);

@@ -28,14 +28,19 @@ static bool is_only_for_administration(const struct doctor *doctor)
            doctor->views[DOCTOR_APPLICATION].path[0] == '\0';
 }
 
-/* Lists the directories in which the deployment guide leaves secrets. */
+static bool is_server(const struct doctor *doctor)
+{
+    return doctor->views[DOCTOR_SERVER].path[0] != '\0';
+}
+
+/* Lists the directories in which the guides leave secrets. */
 static glob_t list_usual_files(const struct doctor *doctor)
 {
     char pattern[3 * PATH_MAX];
     glob_t files = {0};
 
-    snprintf(pattern, sizeof(pattern), "{%s{,/server,/admin,/admin/pki},~,/run/custodians}/*",
-             km_glob_escape(doctor->dir).text);
+    snprintf(pattern, sizeof(pattern), "{%s{,/server,/admin,/admin/pki},~,~/%s,/run/custodians}/*",
+             km_glob_escape(doctor->dir).text, is_server(doctor) ? "*" : "keymoot");
     glob(pattern, GLOB_BRACE | GLOB_TILDE, NULL, &files);
     return files;
 }
@@ -130,8 +135,9 @@ void doctor_check_ca_key(struct doctor *doctor)
                    "no unencrypted key of the CA is beside ca.crt or in the usual places");
 }
 
-/* The backup timer needs an operator's key, which must be as safe as the server's own. */
-static void check_operator_key(struct doctor *doctor, const char *who, const char *path)
+/* The backup timer needs an operator's and an auditor's key. They must be as safe as the server's.
+ */
+static void check_timer_key(struct doctor *doctor, const char *who, const char *path)
 {
     const struct doctor_view *server = &doctor->views[DOCTOR_SERVER];
 
@@ -157,12 +163,24 @@ static void check_for_personal_key(struct doctor *doctor, const char *path, cons
     if (!cert || km_identity_of(cert, &owner) != KM_OK)
         return;
 
-    if (owner.role == KM_ROLE_OPERATOR)
-        check_operator_key(doctor, owner.who, path);
+    if (owner.role == KM_ROLE_OPERATOR || owner.role == KM_ROLE_AUDITOR)
+        check_timer_key(doctor, owner.who, path);
     if (owner.role == KM_ROLE_OFFICER || owner.role == KM_ROLE_CUSTODIAN) {
         doctor_add(doctor, DOCTOR_WARNING, "the private key of %s is on this machine: %s",
                    owner.who, path);
         doctor_remedy(doctor, "move it to that person's machine; it may be the only copy");
+    }
+}
+
+/* `identity invite --create-token` leaves these, and `cluster create` copies the HSM's. */
+static void check_for_pin_files(struct doctor *doctor)
+{
+    KM_CLEANUP(globfree) glob_t files = {0};
+
+    glob("~/*.pin", GLOB_TILDE, NULL, &files);
+    for (size_t i = 0; i < files.gl_pathc; i++) {
+        doctor_add(doctor, DOCTOR_WARNING, "a file is named like a PIN: %s", files.gl_pathv[i]);
+        doctor_remedy(doctor, "if nothing here uses it, move it to offline storage");
     }
 }
 
@@ -193,6 +211,9 @@ void doctor_check_secrets(struct doctor *doctor)
             doctor_remedy(doctor, "move it to offline storage; it may be the only copy");
         }
     }
+
+    if (is_server(doctor))
+        check_for_pin_files(doctor);
 
     if (doctor->worst == DOCTOR_OK)
         doctor_add(doctor, DOCTOR_OK,

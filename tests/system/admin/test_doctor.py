@@ -137,6 +137,18 @@ class Machines(DoctorTest):
         self.assertEqual(self.doctor().returncode, 5)
         self.finds("error", "configuration", "missing.conf", "--config", "missing.conf")
 
+    def test_a_server_without_an_administrator_checks_the_cluster(self):
+        (server,) = self.start()
+        self.directory = server.directory
+        self.cluster.new_token().generate_aes()
+
+        self.finds("warning", "backup", "no backup yet; keys without a backup: 1")
+        self.assertNotIn("needs an administrator's certificate", self.doctor().stdout)
+
+        self.assertNotIn("production", {result["check"] for result in self.results()})
+        for text in "no HSM", "plain file", "no monitoring port", "never been backed up":
+            self.finds("warning", "production", text, "--production")
+
     def test_nothing_is_changed(self):
         (server,) = self.start()
         self.cluster.stop()
@@ -265,13 +277,15 @@ class Machines(DoctorTest):
         home = self.directory / "home"
         self.directory = server.directory
         self.cluster.config("custodian/dora")
-        self.apply(f"mkdir {home}; cp {self.pki}/*.crt {self.pki}/ops.key {home}")
+        self.apply(f"mkdir -p {home}/keymoot; cp {self.pki}/*.crt {self.pki}/ops.key {home}")
         self.apply(f"cp -r {home} {self.directory}/admin")
         invitation = invite(self.cluster, "client/web-1")
 
         for path, source, text in [
             (self.directory / "admin/officer.key", "officer.key", "key of officer/officer"),
             (home / "copy.pem", "dora.key", "key of custodian/dora"),
+            (home / "keymoot/custodian.key", "dora.key", "key of custodian/dora"),
+            (home / "prod-web.pin", "ca.crt", "like a PIN"),
             (home / "hsm.so-pin", "ca.crt", "an SO PIN"),
             (self.directory / "web-1.txt", invitation, "an invitation"),
         ]:
