@@ -98,7 +98,7 @@ enum cli_exit person_add_key(struct person_parts *parts, const Kmw__Reply *reply
 
 void person_parts_fini(struct person_parts *parts)
 {
-    OPENSSL_free(parts->consent.data);
+    free(parts->consent.data);
     EVP_PKEY_free(parts->key);
     BIO_free(parts->certificate);
     BIO_free(parts->encrypted_key);

@@ -18,6 +18,7 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
+#include "common/crypto/ca_consent.h"
 #include "common/seal/admission.h"
 #include "common/seal/secret_source.h"
 
@@ -106,7 +107,7 @@ static const char *find_obstacle(const struct invite *job)
         return "with --certified";
 
     /* The servers do not know an intermediate CA that only appears in its certificates' chains. */
-    return km_admission_trusts(job->draft.conf.ca, job->ca.cert) ? NULL : "with an intermediate CA";
+    return km_ca_is_listed(job->draft.conf.ca, job->ca.cert) ? NULL : "with an intermediate CA";
 }
 
 /* Finds out which master key the server will get. */

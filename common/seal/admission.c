@@ -7,6 +7,7 @@
 
 #include "common/seal/admission.h"
 
+#include "common/crypto/ca_consent.h"
 #include "common/util/clock.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/util/try.h"
@@ -15,9 +16,6 @@
 #include "common/seal/secret_source.h"
 
 #include <endian.h>
-#include <openssl/err.h>
-#include <openssl/pem.h>
-#include <openssl/x509v3.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -67,28 +65,6 @@ enum km_err km_admission_sign(EVP_PKEY *ca_key, const uint8_t check[KM_MASTER_CH
     return KM_OK;
 }
 
-/* Returns NULL at the end of `file`, or if that is NULL. The caller frees the result. */
-static X509 *read_next_ca(BIO *file)
-{
-    X509 *cert = NULL;
-
-    while (file && (cert = PEM_read_bio_X509_AUX(file, NULL, NULL, NULL)) && !X509_check_ca(cert))
-        X509_free(cert);
-    return cert;
-}
-
-bool km_admission_trusts(const char *ca, const X509 *cert)
-{
-    KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_file(ca, "re");
-    bool is_listed = false;
-
-    for (X509 *listed; !is_listed && (listed = read_next_ca(file)); X509_free(listed))
-        is_listed = EVP_PKEY_eq(X509_get0_pubkey(listed), X509_get0_pubkey(cert)) == 1;
-
-    ERR_clear_error();
-    return is_listed;
-}
-
 static bool is_signed_by_ca(ProtobufCBinaryData admission, const char *ca)
 {
     const size_t len = sizeof(struct terms);
@@ -97,14 +73,8 @@ static bool is_signed_by_ca(ProtobufCBinaryData admission, const char *ca)
         .data = km_bytes(admission.data, len),
         .signature = km_bytes(admission.data + len, admission.len - len),
     };
-    KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_file(ca, "re");
-    bool is_signed = false;
 
-    for (X509 *cert; !is_signed && (cert = read_next_ca(file)); X509_free(cert))
-        is_signed = km_statement_is_signed_by(&statement, cert);
-
-    ERR_clear_error();
-    return is_signed;
+    return km_ca_has_signed(ca, &statement);
 }
 
 static enum km_err verify(ProtobufCBinaryData admission, const char *ca, struct terms *ret,

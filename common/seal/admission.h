@@ -19,9 +19,6 @@ enum km_err km_admission_sign(EVP_PKEY *ca_key, const uint8_t check[KM_MASTER_CH
                               uint64_t end_ms, ProtobufCBinaryData *ret,
                               struct km_secret *ret_recipient) KM_CHECKED;
 
-/* True if the PEM file `ca` has a CA with the key of `cert`, whose admissions it thus accepts. */
-bool km_admission_trusts(const char *ca, const X509 *cert);
-
 /* Checks that `admission` has not expired, and that a CA in the PEM file `ca` signed it. Returns an
  * envelope with its master key, from one of the `sources` of `cluster`. The caller frees `ret`,
  * also after a failure. Errors: KM_ERR_DENIED, KM_ERR_NOT_FOUND (no source has that key),

@@ -47,7 +47,6 @@ struct km_recent_read {
     int64_t until_ms;
 };
 
-/* Constant after km_service_new, except for the atomic and the locked fields. */
 /* The request of a machine that waits for the key sets, and the grant for it; see kmw.HsmRelay. */
 struct km_hsm_mail {
     char server[KM_NAME_MAX + 1];
@@ -57,6 +56,7 @@ struct km_hsm_mail {
 };
 #define KM_HSM_MAIL_MAX 16
 
+/* Constant after km_service_new, except for the atomic and the locked fields. */
 struct km_service {
     struct km_service_conf conf;
     unsigned concurrency; /* for Reply.concurrency: the number of network threads */
