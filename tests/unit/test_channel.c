@@ -12,6 +12,7 @@
 #include "common/wire/tls.h"
 #include "common/wire/message.h"
 #include "common/wire/revocation.h"
+#include "common/wire/streaming.h"
 #include "tests/unit/pki.h"
 
 #include <stdio.h>
@@ -494,6 +495,63 @@ static void the_network_cannot_read_change_replay_or_redirect(void **state)
 }
 
 /* This runs last, because a process keeps its revocations. */
+/* Runs a handshake up to the client's last frame, which the server has not seen yet. */
+static struct pair begin_handshake(struct pki *issuer, bool is_offered, const uint8_t **frame,
+                                   size_t *len)
+{
+    struct km_tls *client_tls = pki_tls(issuer, "app", &pki, false);
+    struct km_tls *server_tls = pki_tls(&pki, "srv", &pki, true);
+    struct pair pair = {0};
+    bool is_done;
+
+    assert_int_equal(km_channel_new(client_tls, "a", NULL, &pair.client), KM_OK);
+    assert_int_equal(km_channel_new(server_tls, NULL, NULL, &pair.server), KM_OK);
+    if (is_offered)
+        assert_int_equal(km_streaming_offer(pair.client), KM_OK);
+
+    assert_int_equal(km_channel_handshake(pair.client, NULL, 0, frame, len, &is_done), KM_OK);
+    assert_false(km_channel_add_early_request(pair.client, (const uint8_t *)"x", 1, frame, len));
+    assert_int_equal(km_channel_handshake(pair.server, *frame, *len, frame, len, &is_done), KM_OK);
+    assert_int_equal(km_channel_handshake(pair.client, *frame, *len, frame, len, &is_done), KM_OK);
+
+    km_tls_unref(client_tls);
+    km_tls_unref(server_tls);
+    return pair;
+}
+
+static void an_early_request_needs_agreement_and_a_valid_certificate(void **state)
+{
+    static const uint8_t request[] = "the servers";
+    const uint8_t *frame;
+    size_t len;
+    bool flag;
+
+    (void)state;
+    struct pair pair = begin_handshake(&pki, true /* is_offered */, &frame, &len);
+    assert_true(km_channel_add_early_request(pair.client, request, sizeof(request), &frame, &len));
+    assert_null(memmem(frame, len, request, sizeof(request)));
+    assert_int_equal(km_channel_handshake(pair.server, frame, len, &frame, &len, &flag), KM_OK);
+    assert_int_equal(km_channel_handshake(pair.client, frame, len, &frame, &len, &flag), KM_OK);
+
+    uint8_t *early = km_channel_take_early_request(pair.server, &len);
+    assert_int_equal(km_channel_open(pair.server, early, len, &frame, &len, &flag), KM_OK);
+    assert_int_equal(len, sizeof(request));
+    assert_memory_equal(frame, request, len);
+    send_across(pair.server, pair.client, 100, false);
+    free(early);
+    pair_free(&pair);
+
+    pair = begin_handshake(&pki, false /* is_offered */, &frame, &len);
+    assert_false(km_channel_add_early_request(pair.client, request, sizeof(request), &frame, &len));
+    pair_free(&pair);
+
+    pair = begin_handshake(&other_pki, true /* is_offered */, &frame, &len);
+    assert_true(km_channel_add_early_request(pair.client, request, sizeof(request), &frame, &len));
+    assert_int_not_equal(km_channel_handshake(pair.server, frame, len, &frame, &len, &flag), KM_OK);
+    assert_null(km_channel_take_early_request(pair.server, &len));
+    pair_free(&pair);
+}
+
 static void a_server_that_is_removed_during_the_handshake_is_refused(void **state)
 {
     struct km_tls *client_tls = pki_tls(&pki, "app", &pki, false);
@@ -539,6 +597,7 @@ int main(void)
         cmocka_unit_test(a_frame_cannot_hold_many_key_updates),
         cmocka_unit_test(both_ends_refuse_a_costly_certificate),
         cmocka_unit_test(the_network_cannot_read_change_replay_or_redirect),
+        cmocka_unit_test(an_early_request_needs_agreement_and_a_valid_certificate),
         cmocka_unit_test(a_server_that_is_removed_during_the_handshake_is_refused),
     };
 
