@@ -24,7 +24,8 @@ EXTRA_DIST += $(man_MANS:=.in) $(man_tools)
 # The manual pages refer to the guides. Each file keeps its path, so that relative links work.
 guides = $(patsubst $(srcdir)/%,%,$(wildcard $(addprefix $(srcdir)/, \
 	docs/*.md docs/*/*.md docs/images/* conf/*.conf conf/policy/*.yaml \
-	contrib/ansible/*.yml contrib/kubernetes/*.yaml)))
+	contrib/ansible/*.yml contrib/kubernetes/*.yaml contrib/containers/*.yaml \
+	contrib/containers/chart/*.* contrib/containers/chart/templates/*)))
 nobase_dist_doc_DATA = $(guides) ARCHITECTURE.md CHANGELOG.md CONTRIBUTING.md PROTOCOL.md \
 	README.md SECURITY.md common/pkcs11/mech.def contrib/hosts/README.md \
 	tests/parts.ini tests/system/cluster/faults.def tests/fuzz/README.md \

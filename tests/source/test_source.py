@@ -74,6 +74,7 @@ def test_certificates_and_keys_from_outside_are_decoded_in_one_place():
         "cli/keys/key_bundle_encrypted.c",
         "cli/keys/key_bundle_parts.c",
         "cli/keys/key_export.c",
+        "common/crypto/ca_consent.c",
         "common/program/client/context.c",
         "common/program/renewal/mirror_update.c",
         "common/program/renewal/pem_file.c",

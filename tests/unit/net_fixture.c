@@ -16,6 +16,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/prctl.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -201,6 +202,10 @@ static void on_request(void *arg, struct km_client_request *request,
     pthread_mutex_lock(&identity_lock);
     strcpy(server->last_identity, identity->uri);
     pthread_mutex_unlock(&identity_lock);
+
+    char name[16] = "";
+    prctl(PR_GET_NAME, name);
+    server->n_own_calls += strcmp(name, "km-client-io") == 0;
 
     int n_earlier = atomic_fetch_add(&server->n_calls, 1);
     while (n_earlier < server->n_blocking)

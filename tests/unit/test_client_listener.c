@@ -470,10 +470,10 @@ static void an_abandoned_handshake_is_skipped(void **state)
 
     /* Two identities occupy all I/O threads. */
     net_server_start(&server, "a", net_free_port());
-    server.n_blocking = n + (int)counts_of(&server).handshakes.n_threads;
+    server.n_blocking = INT_MAX;
     struct net_raw *first = send_requests(&server, "app", n);
     struct net_raw *second = send_requests(&server, "b", n);
-    WAIT_UNTIL(server.n_calls == server.n_blocking);
+    WAIT_UNTIL(server.n_own_calls == n + (int)counts_of(&server).handshakes.n_threads);
 
     int fd = net_connect(server.port, 0 /* host */);
     assert_int_equal(write(fd, malformed, sizeof(malformed) - 1), sizeof(malformed) - 1);

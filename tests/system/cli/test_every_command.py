@@ -444,7 +444,8 @@ class ForScripts(Walk, ClusterTest):
             result = json.loads(run(f"secret get any --json {CLIENT}".split()).stdout)
             self.assertEqual(base64.b64decode(result["value_base64"]), value)
             self.assertEqual(result.get("value"), text)
-        assert_one_error_with_a_remedy(f"rewrap --json {CLIENT}".split())
+        error = json.loads(run(f"rewrap --json {CLIENT}".split()).stdout)["error"]
+        self.assertEqual(error["code"], "usage")
         for path in "/dev/stdout", "/dev/fd/1":
             words = f"audit export --out {path} --json {OFFICER}".split()
             self.assertIn("give --out another file", assert_one_error_with_a_remedy(words))
