@@ -206,7 +206,8 @@ void doctor_check_pins(struct doctor *doctor)
             check_lockouts(doctor, list->tokens[i], km_tls_self(view->tls)->who);
     }
 
-    if (!has_answer)
+    /* The cluster's status has a finding for locked PINs, though without their names. */
+    if (!has_answer && !doctor->report.status)
         doctor_add(doctor, DOCTOR_SKIPPED,
                    "locked PINs: needs a reply to an application or an administrator");
     else if (doctor->worst == DOCTOR_OK)

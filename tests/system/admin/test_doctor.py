@@ -9,6 +9,7 @@ import shutil
 import socket
 import subprocess
 import types
+from unittest import mock
 
 import pytest
 
@@ -163,14 +164,19 @@ class Machines(DoctorTest):
         self.assertEqual(files(), before)
 
     def test_a_locked_pin(self):
-        self.start()
+        (server,) = self.start()
         user = self.cluster.new_token()
         for number in range(10):
             user.try_pin(b"guess %d" % number)
 
         self.finds("error", "pins", "'shared' is locked for client/app")
+        with mock.patch.object(self, "directory", server.directory):
+            self.finds("warning", "pins", "1 PIN is locked")
         remedy = self.finds("warning", "pins", "locked for client/app", *self.admin)
         self.apply(f"{remedy.split('`')[1]} --config {self.directory}/officer.conf")
+        self.finds("ok", "pins")
+
+        self.directory = server.directory
         self.finds("ok", "pins")
 
     def test_a_wrong_pin_a_hidden_token_and_a_blocked_identity(self):
