@@ -117,7 +117,7 @@ class People(BootstrapTest):
         self.assertIn("officer/NAME", advised(message, "identity invite"))
         self.add(OFFICERS[2])
 
-        self.follow_guide("guides/production-policy.md")
+        self.follow_guide("guides/deploy-with-hsms.md#apply-the-production-policy")
         self.assertIn(" 0 warnings", self.output("ana", "keymoot policy check policy.yaml"))
         self.refusal("a", "keymoot identity list --context prod-officer", "the policy denies")
         self.refusal("ana", "keymoot identity invite client/web-1", "is pending")

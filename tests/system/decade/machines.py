@@ -42,6 +42,7 @@ install $build/keymoot-admin $build/keymoot-hsm /usr/sbin
 install -Dt /usr/lib/keymoot $build/.libs/keymoot-pkcs11.so
 install -t /usr/lib/keymoot $source/contrib/systemd/{scheduled-backup,ship-audit-log}
 install -Dt /usr/share/doc/keymoot/examples -m 644 $source/conf/backup.conf
+cp -r $source/contrib/prometheus /usr/share/doc/keymoot/examples
 cp -r $source/contrib/systemd/{sysusers.d,tmpfiles.d} /usr/lib
 configure() {
     sed -E 's,@(s?bin)dir@,/usr/\1,; s,@pkglib(exec)?dir@,/usr/lib/keymoot,' "$1" |
@@ -198,6 +199,10 @@ class Machine:
 
         for value in values:
             command = command.replace("{}", str(value), 1)
+
+        # Each command has a shell of its own.
+        if variable := re.fullmatch(r'export (\w+)=(\S+|"[^"]*")\n', command):
+            self.variables[variable[1]] = variable[2].strip('"').replace("\\\n", "")
         return self._execute(f"{command} {options}".strip(), stdin, check)
 
     def shell(self, command, stdin="", check=True):

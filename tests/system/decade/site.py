@@ -121,10 +121,6 @@ class Site:
                 return
 
             for name in names:
-                if variable := re.fullmatch(r'export (\w+)=(\S+|"[^"]*")\n', command):
-                    value = variable[2].strip('"').replace("\\\n", "")
-                    self.machines[name].variables[variable[1]] = value
-
                 # The operator types the fingerprint that the requesting server has shown.
                 sponsored = re.search(r"hsm sponsor .* (\w+)\.request", command)
                 typed = fingerprints[sponsored[1]] if sponsored else ""

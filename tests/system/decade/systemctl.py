@@ -47,7 +47,7 @@ def command_of(unit, setting="ExecStart"):
     """Also sets the unit's variables and directory in this process."""
     os.environ.update(word.split("=", 1) for line in unit["Environment"] for word in line.split())
     for name, values in read_settings(*unit["EnvironmentFile"]).items():
-        os.environ[name] = values[-1]
+        os.environ[name] = values[-1].strip('"')
     os.chdir(*unit["WorkingDirectory"] or ["/"])
 
     (line,) = unit[setting]
@@ -79,7 +79,8 @@ def start(name):
     if unit["Type"] == ["forking"]:
         sys.exit(process.wait())
 
-    if ready not in select.select([ready, os.pidfd_open(process.pid)], [], [])[0]:
+    events = [ready, os.pidfd_open(process.pid)]
+    if unit["Type"] and ready not in select.select(events, [], [])[0]:
         sys.exit(f"{name} exited with status {process.wait()}")
     with open(f"/run/{name}.pid", "w") as file:
         print(process.pid, file=file)

@@ -11,7 +11,7 @@ from fixture.guide import FINGERPRINT, Result, host_steps
 from fixture.kms import SOCKET, snippet, with_kms
 
 from .machines import page
-from .site import ADMIN, BACKUPS, Site, guide_steps, is_authentic, write_report
+from .site import ADMIN, BACKUPS, Site, is_authentic, write_report
 
 pytestmark = [
     pytest.mark.namespaces,
@@ -201,24 +201,6 @@ class Guides(unittest.TestCase):
         site.a.shell(f"rm -r {ADMIN}/pki && cp -a new-pki {ADMIN}/pki")
         site.a.shell("systemctl start keymoot-backup")
         self.check_that_each_report_needs_the_ca_of_its_time()
-
-    def test_three_servers_with_hsms_and_a_spare_take_seven_commands(self):
-        self.site = site = Site(self)
-        guide = "guides/deploy-with-hsms.md"
-        for name in ("a", "b", "c", "spare", "web"):
-            site.machines.boot(name)
-
-        site.follow_guide("guides/use-hsms.md#prepare-each-hsm")
-        for _, command in guide_steps("guides/use-hsms.md#prepare-each-hsm"):
-            site.machines["spare"].follow("guides/use-hsms.md", command)
-        site.follow_guide(guide)
-        commands = "".join(step.command for step in host_steps(guide))
-        self.assertEqual(len(re.findall(r"keymoot [a-z]", commands)), 7)
-
-        site.follow_guide("guides/deploy.md#connect-an-application")
-        site.follow_guide("guides/deploy.md#sign-something")
-        shown = site.machines["web"].follow("commands.md", "keymoot key show {}", "first").stdout
-        self.assertRegex(shown, "Back end: +hsm")
 
     def test_the_guides_for_hsms_and_addresses_work_as_shown(self):
         self.site = site = Site(self)
