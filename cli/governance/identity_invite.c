@@ -301,6 +301,21 @@ static enum cli_exit check_people(const struct invite_options *opt,
 }
 
 /* Continues while approvals are pending, so that the officers can vote on all of them at once. */
+/* Invites opt->who, whose file is named after the role too if another of `names` has the same name.
+ */
+static enum cli_exit invite_person(struct invite_options *opt, const struct km_option_list *names)
+{
+    const char *slash = strchr(opt->who, '/');
+    char with_role[KM_WHO_MAX];
+    size_t n_namesakes = 0;
+
+    for (size_t i = 0; i < names->n; i++)
+        n_namesakes += strcmp(strchr(names->items[i], '/'), slash) == 0;
+
+    snprintf(with_role, sizeof(with_role), "%.*s-%s", (int)(slash - opt->who), opt->who, slash + 1);
+    return invite(opt, n_namesakes > 1 ? with_role : slash + 1);
+}
+
 static enum cli_exit invite_people(struct invite_options *opt, const struct km_option_list *names)
 {
     enum cli_exit result = CLI_OK;
@@ -312,7 +327,7 @@ static enum cli_exit invite_people(struct invite_options *opt, const struct km_o
     enum cli_exit code = person_read_ca(opt->ca_dir, &opt->ca);
     for (size_t i = 0; i < names->n && (code == CLI_OK || code == CLI_PENDING); i++) {
         opt->who = names->items[i];
-        code = invite(opt, strchr(opt->who, '/') + 1);
+        code = invite_person(opt, names);
         if (code == CLI_OK)
             km_result_append("invited", "identity=%s", opt->who);
         else

@@ -70,7 +70,7 @@ enum cli_exit person_prepare(const struct km_issuer *ca, const struct invitation
 
     if (person.role == KM_ROLE_OPERATOR || person.role == KM_ROLE_AUDITOR)
         err = certify_new_key(ca, draft->conf.ca, &person, ret, &error);
-    else if (ca->key)
+    if (!err && ca->key)
         err = km_ca_consent_sign(ca, person.uri, der, &ret->consent, &error);
     return err ? cli_fail(CLI_FAILED, &error) : CLI_OK;
 }

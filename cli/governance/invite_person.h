@@ -19,8 +19,8 @@ struct person_parts {
     BIO *encrypted_key;
 };
 
-/* Before the request: signs the consent for an officer or custodian, whose invitation has the key
- * `invitation_key`, or certifies a new key for an operator or auditor. `ca` may be zeroed. */
+/* Before the request: signs the consent to the invitation with the key `invitation_key`, and
+ * certifies a new key for an operator or auditor. `ca` may be zeroed. */
 enum cli_exit person_prepare(const struct km_issuer *ca, const struct invitation_draft *draft,
                              const char *who, EVP_PKEY *invitation_key, struct person_parts *ret);
 

@@ -30,6 +30,7 @@
 #include <errno.h>
 #include <libgen.h>
 #include <openssl/pem.h>
+#include <openssl/rand.h>
 #include <pwd.h>
 #include <stdlib.h>
 #include <string.h>
@@ -66,7 +67,8 @@ struct enrollment {
     char pending[PATH_MAX];  /* the new key, until all files are written */
     char pin_file[PATH_MAX]; /* empty if the invitation has no PIN */
     EVP_PKEY *key;
-    struct km_secret key_text; /* as in its file */
+    struct km_secret key_text;   /* as in its file */
+    uint8_t claim[KM_CLAIM_LEN]; /* if the invitation brings the key; `pending` then holds this */
     bool is_retry; /* `key` is the installed one, which an earlier run may have enrolled */
     X509 *cert;
     uint64_t history;
@@ -281,6 +283,23 @@ static enum km_err read_or_create_pending_key(struct enrollment *job, struct km_
     return pki_file_write(&file, 0600, km_bytes(job->key_text.data, job->key_text.len), error);
 }
 
+static enum km_err read_or_create_claim(struct enrollment *job, struct km_error *error)
+{
+    KM_CLEANUP(pki_file_close) struct pki_file file = {0};
+
+    enum km_err err = pki_file_open(&file, job->pending, error);
+    if (!err && file.len != KM_CLAIM_LEN)
+        return km_fail(error, KM_ERR_CORRUPT, "%s is damaged" KM_REMEDY "remove it", job->pending);
+    if (!err)
+        memcpy(job->claim, file.data, KM_CLAIM_LEN);
+    if (err != KM_ERR_NOT_FOUND)
+        return err;
+
+    if (RAND_priv_bytes(job->claim, KM_CLAIM_LEN) != 1)
+        return km_fail(error, KM_ERR_CRYPTO, "OpenSSL's random number generator failed");
+    return pki_file_write(&file, 0600, km_bytes(job->claim, KM_CLAIM_LEN), error);
+}
+
 /* Without --force, existing files must be from an earlier run with this invitation. That run wrote
  * the key first, and only the cluster knows whether the invitation enrolled it. */
 static enum cli_exit choose_key(struct enrollment *job)
@@ -310,9 +329,9 @@ static enum cli_exit choose_key(struct enrollment *job)
             !(file == CA && setup_file_equals(job->paths[CA], job->invitation->ca)))
             return refuse_to_replace(job->paths[file]);
 
-    if (!brings_key(job) && read_or_create_pending_key(job, &error) != KM_OK)
-        return cli_fail(CLI_FAILED, &error);
-    return CLI_OK;
+    enum km_err err = brings_key(job) ? read_or_create_claim(job, &error)
+                                      : read_or_create_pending_key(job, &error);
+    return err ? cli_fail(CLI_FAILED, &error) : CLI_OK;
 }
 
 /* --- the request --- */
@@ -355,7 +374,9 @@ static enum cli_exit request_certificate(struct enrollment *job)
 
     if (brings_key(job) && job->is_retry)
         return take_ca_certificate(job) ? CLI_OK : refuse_to_replace(job->paths[KEY]);
-    if (!brings_key(job))
+    if (brings_key(job))
+        body.claim = km_bytes(job->claim, KM_CLAIM_LEN);
+    else
         public_key = identity_public_key(job->key);
 
     body.public_key = public_key;
@@ -678,7 +699,7 @@ static enum cli_exit set_up_prometheus(const struct enrollment *job)
     return CLI_OK;
 }
 
-/* The cluster learns of a certificate from the CA at its first use, which ends the invitation. */
+/* The cluster learns of a certificate from the CA at its first use. */
 static enum cli_exit finish_person(const struct enrollment *job)
 {
     if (job->is_for_prometheus)

@@ -74,6 +74,6 @@ Kml__ServerInvitation *km_store_server_invitation(struct km_store *store,
 /* Returns the entry for `key` in `record` (borrowed), or NULL. `record` may be NULL. */
 Kml__IdentityKey *km_identity_key(const Kml__Identity *record, ProtobufCBinaryData key);
 
-/* True if the invitation of `record`, which must have one, has been used. That of an operator or
- * auditor enrolls no key, and ends when the cluster has seen a certificate with that name. */
-bool km_identity_has_used_invitation(const Kml__Identity *record);
+/* True for an operator or auditor. Their invitation enrolls no key, but unlocks one that the CA has
+ * certified. Its `used_by` is the hash of the holder's claim. */
+bool km_identity_is_certified_by_ca(const char *who);

@@ -41,11 +41,9 @@ Kml__IdentityKey *km_identity_key(const Kml__Identity *record, ProtobufCBinaryDa
     return NULL;
 }
 
-bool km_identity_has_used_invitation(const Kml__Identity *record)
+bool km_identity_is_certified_by_ca(const char *who)
 {
-    if (km_has_role(record->who, KM_ROLE_OPERATOR) || km_has_role(record->who, KM_ROLE_AUDITOR))
-        return record->n_keys > 0;
-    return record->invitation->used_by.len > 0;
+    return km_has_role(who, KM_ROLE_OPERATOR) || km_has_role(who, KM_ROLE_AUDITOR);
 }
 
 /* Revoking a name revokes each of its known keys, so an unrevoked key was enrolled later. */
@@ -523,6 +521,10 @@ static bool may_enroll(const Kml__Identity *record, const Kml__IdentityEnroll *b
     if (known && known == enrolled_key(record) && km_bytes_cmp(invitation->used_by, body->key) == 0)
         return true;
 
+    if (km_identity_is_certified_by_ca(record->who) &&
+        km_bytes_cmp(invitation->used_by, body->key) == 0)
+        return true;
+
     if (body->is_retry)
         return km_refuse(ret, CKR_KEY_CHANGED, "this invitation has not enrolled this key");
     if (invitation->used_by.len > 0)
@@ -545,7 +547,9 @@ bool km_apply_identity_enroll(struct km_state *state, const Kml__IdentityEnroll 
     struct draft draft;
 
     if (!is_well_formed(actor) || km_identity_standing(state, actor) != KM_STANDING_INVITED ||
-        body->key.len != KM_TLS_KEY_LEN || !km_text_fits(body->serial, KM_SERIAL_MAX - 1))
+        body->key.len != KM_TLS_KEY_LEN ||
+        !(km_text_fits(body->serial, KM_SERIAL_MAX - 1) ||
+          km_identity_is_certified_by_ca(actor->who)))
         return refuse_malformed(ret);
 
     draft_begin(state, actor->who, &draft);
@@ -554,6 +558,13 @@ bool km_apply_identity_enroll(struct km_state *state, const Kml__IdentityEnroll 
 
     Kml__Invitation invitation = *draft.record.invitation;
     Kml__IdentityKey *previous = enrolled_key(&draft.record);
+
+    /* body->key is the hash of a claim. The CA's certificate is recorded at its first use. */
+    if (km_identity_is_certified_by_ca(actor->who)) {
+        invitation.used_by = body->key;
+        draft.record.invitation = &invitation;
+        return draft_commit(state, &draft);
+    }
 
     replacement.by = invitation.inviter->who;
     replacement.reason = (char *)"replaced by another enrollment";

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """No officer alone creates another person, and an operator always takes the CA's key."""
 
+import os
 import subprocess
 
 from fixture import BUILD
@@ -14,6 +15,10 @@ def public_key():
     generate = "openssl genpkey -algorithm EC -pkeyopt group:P-256"
     command = f"{generate} | openssl pkey -pubout -outform DER"
     return subprocess.check_output(command, shell=True)
+
+
+def enrollment():
+    return {"public_key": public_key(), "claim": os.urandom(32)}
 
 
 class NewPeople(ApprovalTest):
@@ -58,6 +63,41 @@ class NewPeople(ApprovalTest):
         self.demand(entry("invite"))
         self.assert_refused(self.request("officer/ben", may_replace=True)(), "ARGUMENTS_BAD")
 
+    def test_only_the_first_holder_unlocks_an_operators_invitation(self):
+        self.succeeds("officer/ana", *self.invite("operator/new", *self.ca))
+        invitation = read_invitation(self.out)
+        holder = connect_with(self.cluster, invitation.certificate, invitation.key)
+        first = enrollment()
+
+        for _ in range(2):
+            reply = self.assert_ok(holder.call(identity_enroll=first))
+            self.assertTrue(reply.certificate.key_passphrase)
+
+        # The first holder has not used the key yet, and must not get to share the name.
+        second = try_enroll(self.out, self.cluster.directory / "second", "--no-passphrase")
+        self.assertIn("the invitation has been used", second.stderr)
+        again = self.keymoot("officer/ana", *self.invite("operator/new", *self.ca))
+        self.assertIn("the name operator/new has been used", again.stderr)
+
+    def test_an_officer_cannot_have_an_old_invitation_unlocked(self):
+        self.succeeds("officer/ana", *self.invite("operator/new", *self.ca))
+        command = "openssl pkey -pubout -outform DER".split()
+        key = subprocess.check_output(command, input=read_invitation(self.out).key)
+
+        for who in "operator/new", "auditor/other":
+            reply = self.request(who, public_key=key)()
+            self.assert_refused(reply, "ACTION_PROHIBITED", "no CA that this server trusts")
+
+    def test_people_with_one_name_get_a_file_each(self):
+        names = "operator/b", "auditor/b"
+        config = self.cluster.config("officer/ana")
+        command = BUILD / "keymoot", "identity", "invite", *names, *self.ca, "--config", config
+        subprocess.run(command, cwd=self.cluster.directory, check=True)
+
+        for name in "operator-b", "auditor-b":
+            invitation = self.cluster.directory / f"{name}.invitation"
+            succeeded(try_enroll(invitation, self.cluster.directory / name, "--no-passphrase"))
+
     def test_an_invitation_has_no_rights_and_makes_no_officer_an_operator(self):
         for role in "officer", "operator", "auditor":
             self.succeeds("officer/ana", *self.invite(f"{role}/new", *self.ca))
@@ -65,7 +105,7 @@ class NewPeople(ApprovalTest):
             holder = connect_with(self.cluster, invitation.certificate, invitation.key)
             self.assert_refused(holder.call(cluster_status={}), "FUNCTION_REJECTED", "enroll")
 
-            reply = self.assert_ok(holder.call(identity_enroll={"public_key": public_key()}))
+            reply = self.assert_ok(holder.call(identity_enroll=enrollment()))
             self.assertEqual(bool(reply.certificate.certificate), role == "officer")
             self.assertEqual(b"ENCRYPTED" in invitation.certified_key, role != "officer")
 

@@ -10,8 +10,10 @@
  * unlocks.
  */
 #include "common/crypto/ca_consent.h"
+#include "common/crypto/invitation.h"
 #include "common/policy/workload.h"
 #include "common/util/hex.h"
+#include "common/util/sha256.h"
 #include "common/wire/message.h"
 #include "server/auth/enrollment.h"
 #include "server/service/call/caller.h"
@@ -56,9 +58,16 @@ static bool is_pinned_role(const char *who)
     return km_has_role(who, KM_ROLE_OFFICER) || km_has_role(who, KM_ROLE_CUSTODIAN);
 }
 
-static bool is_certified_by_ca(const char *who)
+static enum km_flow check_ca_consent(struct km_call *call, const char *uri)
 {
-    return km_has_role(who, KM_ROLE_OPERATOR) || km_has_role(who, KM_ROLE_AUDITOR);
+    const Kmw__IdentityInvite *in = call->in->identity_invite;
+    const char *ca = call->service->conf.credentials.ca;
+
+    if (!ca || !km_ca_consent_verify(ca, uri, in->public_key, in->ca_consent))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "no CA that this server trusts has signed the invitation" KM_REMEDY
+                          "check --ca-dir");
+    return KM_FLOW_CONTINUE;
 }
 
 /* Adds the key's passphrase to `reply`, for the invitation with the fingerprint `invitation`. */
@@ -144,7 +153,6 @@ static void describe_invite(struct km_subject *subject)
 static enum km_flow check_consent(struct km_call *call, const char *uri)
 {
     const Kmw__IdentityInvite *in = call->in->identity_invite;
-    const char *ca = call->service->conf.credentials.ca;
 
     if (in->ca_consent.len == 0 && km_call_votes_needed(call) >= PERSON_VOTES_MIN)
         return KM_FLOW_CONTINUE;
@@ -152,11 +160,7 @@ static enum km_flow check_consent(struct km_call *call, const char *uri)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "inviting an officer or custodian takes the offline CA's key, or a "
                           "policy that demands two votes for it" KM_REMEDY "add --ca-dir");
-    if (!ca || !km_ca_consent_verify(ca, uri, in->public_key, in->ca_consent))
-        return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "no CA that this server trusts has signed the invitation" KM_REMEDY
-                          "check --ca-dir");
-    return KM_FLOW_CONTINUE;
+    return check_ca_consent(call, uri);
 }
 
 static bool note_history(void *is_used, ProtobufCBinaryData who, const void *value)
@@ -164,7 +168,8 @@ static bool note_history(void *is_used, ProtobufCBinaryData who, const void *val
     const Kml__Identity *record = value;
 
     (void)who;
-    *(bool *)is_used = record->n_keys > 0 || record->revocation;
+    *(bool *)is_used = record->n_keys > 0 || record->revocation ||
+                       (record->invitation && record->invitation->used_by.len > 0);
     return true;
 }
 
@@ -181,6 +186,7 @@ static enum km_flow check_person(struct km_call *call, const struct km_identity 
     if (is_pinned_role(person->who))
         return check_consent(call, person->uri);
 
+    KM_STEP(check_ca_consent(call, person->uri));
     km_store_table_peek(store, KM_TABLE_IDENTITIES, person->who, strlen(person->who), note_history,
                         &is_used);
     if (is_used)
@@ -227,8 +233,13 @@ static enum km_flow reply_invite(struct km_call *call, const Kml__Result *result
 
     (void)result;
     KM_STEP(issue_invitation(call, &issued));
-    if (is_certified_by_ca(issued->identity.who))
+
+    /* A retry may name another key than the first request did, such as that of an old file. */
+    if (km_identity_is_certified_by_ca(issued->identity.who)) {
+        KM_STEP(check_ca_consent(call, issued->identity.uri));
         KM_STEP(add_key_passphrase(call, issued->identity.tls_key, &issued->reply));
+    }
+
     return km_call_reply(call, &issued->reply.base);
 }
 
@@ -242,7 +253,6 @@ struct lifetimes {
     Kml__Credential caller;
     unsigned invited_days;
     unsigned enrolled_days;
-    bool is_invitation_used;
 };
 
 static bool read_lifetimes(void *arg, ProtobufCBinaryData who, const void *value)
@@ -256,8 +266,6 @@ static bool read_lifetimes(void *arg, ProtobufCBinaryData who, const void *value
         ret->enrolled_days = entry->days;
     else if (record->invitation)
         ret->invited_days = record->invitation->days;
-
-    ret->is_invitation_used = record->invitation && km_identity_has_used_invitation(record);
     return true;
 }
 
@@ -279,16 +287,22 @@ static void audit_certificate(struct km_call *call, const struct issued *issued)
     km_call_audit_text(call, "new_serial", issued->identity.serial);
 }
 
+/* The log binds the invitation to the caller's claim first, so that nobody else can unlock it. */
 static enum km_flow unlock_certified_key(struct km_call *call)
 {
+    const ProtobufCBinaryData claim = call->in->identity_enroll->claim;
     Kmw__CertificateReply reply = KMW__CERTIFICATE_REPLY__INIT;
+    Kml__IdentityEnroll body = KML__IDENTITY_ENROLL__INIT;
+    uint8_t hash[KM_SHA256_LEN];
 
-    if (lifetimes_of(call).is_invitation_used)
-        return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the invitation has been used" KM_REMEDY
-                          "if not by you, have an officer run `keymoot identity revoke %s`",
-                          call->identity->who);
+    if (claim.len != KM_CLAIM_LEN)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a claim has 32 bytes");
 
+    km_sha256(claim.data, claim.len, hash);
+    body.key = km_bytes(hash, sizeof(hash));
+    KM_STEP(km_change_require(call, &body.base));
+
+    call->outcome.is_committed = true;
     KM_STEP(add_key_passphrase(call, call->identity->tls_key, &reply));
     return km_call_reply(call, &reply.base);
 }
@@ -302,7 +316,7 @@ static enum km_flow execute_enroll(struct km_call *call)
 
     if (days == 0)
         return km_call_rv(call, CKR_ACTION_PROHIBITED, "enrolling requires an invitation");
-    if (is_certified_by_ca(call->identity->who))
+    if (km_identity_is_certified_by_ca(call->identity->who))
         return unlock_certified_key(call);
 
     KM_STEP(issue(call, call->identity, in->public_key, days, &issued));

@@ -120,7 +120,9 @@ static void add_record(struct km_call *call, Kmw__IdentityListReply *out,
     for (size_t i = 0; i < record->n_keys && i < KM_IDENTITY_KEYS_MAX; i++)
         add_key(out, record, record->keys[i], now_ms);
 
-    if (invitation && !km_identity_has_used_invitation(record) && invitation->inviter) {
+    /* An operator's or auditor's key is listed only from its first use on. */
+    if (invitation && (invitation->used_by.len == 0 || record->n_keys == 0) &&
+        invitation->inviter) {
         const char *state = invitation_state(call, record, now_ms);
         Kmw__IdentityInfo *info = add_entry(out, record->who, state, record->suspension);
 
