@@ -161,6 +161,11 @@ static enum reuse reuse_of(const struct km_session *session, CK_OBJECT_HANDLE ha
         return REUSE_ALL;
     if ((is_recent || is_listed) && km_find_has_returned(&session->find, handle))
         return REUSE_ALL;
+
+    /* One call can take several pages, of which the search remembers only the last. */
+    if (is_listed && session->find.is_active &&
+        object->listed.number == session->find.listing.mark.number)
+        return REUSE_ALL;
     return is_listed ? REUSE_LISTED : REUSE_NONE;
 }
 
