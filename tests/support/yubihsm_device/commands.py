@@ -241,7 +241,12 @@ def _derive_ecdh(key: Object, data: bytes) -> bytes:
 def _decrypt_pkcs1(key: Object, data: bytes) -> bytes:
     """Checks the padding itself, because OpenSSL 3.2 and later hide a wrong one."""
     numbers = key.value.private_numbers()
-    block = pow(to_number(data), numbers.d, numbers.public_numbers.n).to_bytes(len(data) + 1, "big")
+
+    # One power modulo n takes so long that a server would not blame the input for a failure.
+    modulo_p = pow(to_number(data), numbers.dmp1, numbers.p)
+    modulo_q = pow(to_number(data), numbers.dmq1, numbers.q)
+    number = modulo_q + numbers.q * (numbers.iqmp * (modulo_p - modulo_q) % numbers.p)
+    block = number.to_bytes(len(data) + 1, "big")
     end = block.index(0, 3)
 
     if not block.startswith(b"\0\0\2") or end < 11 or 8 * len(data) != key.value.key_size:
