@@ -22,7 +22,7 @@
 #define NOT_CHANGES                                                                              \
     "use,login,see,list,get,find,show,inspect,status,export,wrap,register,exchange,read,heads,"  \
     "audit.copy,survey,check,backup,backup-done,metrics,progress,random,batch,malformed,derive," \
-    "encapsulate,decapsulate,connect,count-failure,reset-failures"
+    "encapsulate,decapsulate,connect,hsm.relay,count-failure,reset-failures"
 
 const char *const km_audit_requests[] = {
 #define KM_OPERATION_TYPE(identifier, name, roles, action, function) name,
