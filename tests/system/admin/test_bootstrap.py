@@ -254,6 +254,7 @@ class Interruptions(BootstrapTest):
 
         invitation = self.invite(self.b)
         self.b.start()
+        wait_until(lambda: "listens at" in self.b.log(), "b has read its earlier key")
         self.join(self.b, invitation)
         self.assertEqual(self.members(), {"a": (1, "voter"), "b": (2, "voter"), "c": (3, "voter")})
 

@@ -424,7 +424,11 @@ class HostileHolders(EnrollmentTest):
         server = self.cluster.servers[0]
         forged = self.cluster.directory / "forged.crt"
 
-        for who, message in (("client/app", "did not issue"), ("officer/officer", "only clients")):
+        for who, message in (
+            ("client/app", "client/app: certificate that this cluster did not issue"),
+            ("officer/officer", "officer/officer: certificate that this cluster did not issue"),
+            ("server/a", "only callers"),
+        ):
             name = f"subjectAltName=URI:spiffe://quickstart/{who}"
             subject = ["-subj", "/O=quickstart/CN=keymoot enrollment", "-addext", name]
             openssl("req", "-x509", "-key", directory / "client.key", *subject, "-out", forged)

@@ -57,7 +57,7 @@ class Offline(ClusterTest):
 
     def test_the_reference_has_the_roles_of_each_action(self):
         reference = (SOURCE / "docs/reference/policy.md").read_text()
-        table = reference.split("### Actions")[1].split("\n## ")[0]
+        table = reference.split("### Actions")[1].split("\n### Sets")[0]
         definitions = (SOURCE / "common/policy/actions.def").read_text()
         rows = re.findall(r"(?m)^\| (`.*?) \|.*\| (.*) \|$", table)
         roles = {name: row[1] for row in rows for name in re.findall("`(.*?)`", row[0])}

@@ -321,6 +321,11 @@ class Walk:
         Path("new.yaml").write_text(policy + "alerts:\n  - {id: any, when: denials, rate: 1/m}\n")
         self.step(f"policy draft {OFFICER}", "policy records_since")
         self.step("policy check new.yaml", "rules=2")
+
+        # These need enrolled people, with whom tests/system/admin/test_people.py runs them.
+        self.step(f"policy init {OFFICER}", "error", status=1)
+        self.step("backup schedule --dir a", "error", status=5)
+
         self.step(f"policy apply new.yaml --dry-run {OFFICER}", "changed=true dry_run=true")
         self.step(f"policy apply new.yaml --yes {OFFICER}", "version=1")
         self.step(f"policy show {OFFICER}", "policy version_in_force=1")

@@ -34,6 +34,9 @@ READS = """
     MASTER_KEY_STATUS SERVER_LIST CLUSTER_STATUS METRICS HSM_SURVEY TRASH_LIST
 """.split()
 
+# These give a person a certificate for the caller's own name, which an invitation has granted.
+OWN_CERTIFICATE = ["IDENTITY_ENROLL", "IDENTITY_RENEW"]
+
 
 def administrative_changes():
     """Returns the other rows' names in the audit log, and the requests that dispatch to them."""
@@ -42,7 +45,7 @@ def administrative_changes():
     names = {
         row: name
         for row, name, roles in rows
-        if re.search("OFFICER|OPERATOR|ADMINS", roles) and row not in READS
+        if re.search("OFFICER|OPERATOR|ADMINS", roles) and row not in READS + OWN_CERTIFICATE
     }
 
     table = (SOURCE / "server/service/call/dispatch.def").read_text()

@@ -53,7 +53,7 @@ class StolenDisk(BootstrapTest):
             self.assert_fails(process, "is encrypted under the HSM")
 
         # The member key opens the peer port only together with a server's TLS key.
-        self.cluster.config("auditor/stolen")
+        self.cluster.connect("auditor/stolen", server=b).call_once(cluster_status={})
         with self.assertRaises(OSError):
             Peer(self.cluster, b, "stolen", a.id, member_key(a))
 
