@@ -305,10 +305,29 @@ static void print_empty(const struct listing *listing)
         puts("no keys");
 }
 
+/* Needs no connection. If a file is unreadable, connecting reports that afterwards. */
+static bool is_configured_as_client(void)
+{
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
+    struct km_error error = {0};
+    struct km_tls *tls = NULL;
+
+    if (km_client_conf_read(cluster_find_config(cli_options.config), &conf, &error) != KM_OK)
+        return false;
+    if (conf.jwt)
+        return true;
+
+    bool is_client = km_tls_new(conf.cluster, conf.certificate, NULL /* key_path */, conf.ca,
+                                false /* is_server */, &tls, &error) == KM_OK &&
+                     km_tls_self(tls)->role == KM_ROLE_CLIENT;
+    km_tls_unref(tls);
+    return is_client;
+}
+
 static enum cli_exit run(struct listing *listing)
 {
     /* A default token must not narrow an administrator's check of all keys. */
-    if (!cli_options.is_token_given && !cluster_has_role(cluster_connect(), KM_ROLE_CLIENT))
+    if (cli_options.token && !cli_options.is_token_given && !is_configured_as_client())
         cli_options.token = NULL;
 
     if (listing->is_destroyed && (listing->is_noncompliant || listing->shows_rotation))

@@ -2,7 +2,9 @@
 """A short command takes a few round trips, however much its token holds."""
 
 import json
+import os
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import pytest
 
@@ -87,6 +89,16 @@ class CommandRoundTrips(RoundTripTest):
 
         for line in "secret get few/a", "sign @text --key signer --out @signature --force":
             self.assert_usually_at_most(2 * HANDSHAKE + 2, lambda: self.keymoot(line))
+
+    def test_a_default_token_costs_no_further_connections(self):
+        def list_keys():
+            config = self.cluster.directory / "client.conf"
+            output = self.cluster.run("key", "list", "--pin-file", self.pin_file, config=config)
+            self.assertIn("signer", output)
+
+        self.start(size=3)
+        self.enterContext(mock.patch.dict(os.environ, KEYMOOT_TOKEN="shared"))
+        self.assert_usually_at_most(2 * HANDSHAKE + 2, list_keys)
 
     @pytest.mark.program("pkcs11-tool")
     def test_pkcs11_tool_asks_each_server_of_the_majority_once(self):
