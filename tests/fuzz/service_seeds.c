@@ -711,7 +711,7 @@ static void seed_administration(void)
     send_request(admin, MAY_FAIL | LAST, "hsm_retire { }");
     send_request(peer, MAY_FAIL | LAST, "hsm_check { object: $blob.aes }");
     send_request(peer, 0, "hsm_relay { request: 32 }");
-    send_request(peer, LAST, "hsm_relay { server: \"a\" grant: 32 }");
+    send_request(peer, LAST, "hsm_relay { server: 'a' grant: 32 }");
     send_request(peer, MAY_FAIL, "hsm_list { }");
     send_request(peer, MAY_FAIL,
                  "token: $token.main hsm_adopt { object { handle: 1 cka_label: 'key' } }");

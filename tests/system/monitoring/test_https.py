@@ -75,7 +75,7 @@ class Https(MonitoringTest):
         self.assertEqual(self.get("/health", method="DELETE")[0], 405)
         self.assertEqual(self.get("/")[0], 404)
 
-        for identity in (None, "client/app", "server/a", "custodian/alice"):
+        for identity in (None, "client/app", "server/removed", "custodian/alice"):
             status, text = self.get("/metrics", identity)
             self.assertEqual(status, 403, identity)
             self.assertNotIn("keymoot_", text)
