@@ -9,6 +9,7 @@
 #include "common/util/array.h"
 #include "common/util/try.h"
 
+#include <assert.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -320,6 +321,7 @@ static enum km_err send_request(struct km_client *client, Kmw__Request *request,
     forget_request(error);
 
     enum km_err err = describe_failure(cause, KM_ERROR_TEXT(&causes), error);
+    assert(err != KM_OK);
     if (error && cause == KM_ERR_UNDECIDED)
         add_reference(request->id, error);
     return err;

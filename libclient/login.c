@@ -158,13 +158,14 @@ void login_trust_all_keys(struct login *login)
 
 /* --- logging in; the caller holds the lock --- */
 
-/* Sends `body` with the PIN. access->ticket_len stays 0 if a login by label finds no token. */
+/* Sends `body` with the PIN. Only a login by label has `ret_next`, and access->ticket_len stays 0
+ * if that finds no token. */
 static enum km_err send_pin(struct login *login, Kmw__Login body, struct access *access,
                             Kmw__Reply **ret_next, struct km_error *error)
 {
     Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-    const bool is_by_label = body.token_label[0] != '\0';
+    const bool is_by_label = ret_next != NULL;
 
     body.user_type = CKU_USER;
     body.pin = km_bytes(login->pin.data, login->pin.len);
@@ -505,7 +506,7 @@ static Kmw__Reply *unpack_member(const ProtobufCBinaryData *message)
 void login_send_batch(struct login *login, Kmw__Request *const *requests, size_t n,
                       Kmw__Reply **ret)
 {
-    ProtobufCBinaryData messages[KM_LONG_BATCH_MAX];
+    ProtobufCBinaryData messages[KM_LONG_BATCH_MAX] = {};
     size_t positions[KM_LONG_BATCH_MAX];
     Kmw__Batch batch = KMW__BATCH__INIT;
     Kmw__Request request = km_request_of(&batch.base);
@@ -525,15 +526,16 @@ void login_send_batch(struct login *login, Kmw__Request *const *requests, size_t
             positions[batch.n_messages++] = i;
     }
 
-    if (batch.n_messages > 0 && cluster_try_call(login->client, &request, &reply, NULL) == KM_OK) {
+    const size_t n_packed = batch.n_messages;
+    if (n_packed > 0 && cluster_try_call(login->client, &request, &reply, NULL) == KM_OK) {
         for (size_t i = 0; i < reply->batch->n_messages; i++) {
-            if (i < batch.n_messages)
+            if (i < n_packed)
                 ret[positions[i]] = unpack_member(&reply->batch->messages[i]);
             km_wipe(reply->batch->messages[i].data, reply->batch->messages[i].len);
         }
     }
 
-    for (size_t i = 0; i < batch.n_messages; i++) {
+    for (size_t i = 0; i < n_packed; i++) {
         km_wipe(messages[i].data, messages[i].len);
         free(messages[i].data);
     }

@@ -67,7 +67,7 @@ const struct km_option *km_options_find(const struct km_option *options, const c
 
 bool km_arguments_have(char *const *argv, const char *word)
 {
-    while (*++argv && strcmp(*argv, "--") != 0)
+    for (argv++; *argv && strcmp(*argv, "--") != 0; argv++)
         if (is_name(*argv, strcspn(*argv, "="), word))
             return true;
     return false;

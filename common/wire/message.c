@@ -250,7 +250,9 @@ bool km_message_is_like(const ProtobufCMessageDescriptor *descriptor, ProtobufCB
         if (!read_field(&in_a, &x) || !read_field(&in_b, &y) || x.tag != y.tag ||
             x.bytes.len != y.bytes.len)
             return false;
-        if (x.number == y.number && km_bytes_equal(x.bytes, y.bytes))
+
+        const bool has_bytes = x.bytes.data && y.bytes.data;
+        if (x.number == y.number && (!has_bytes || km_bytes_equal(x.bytes, y.bytes)))
             continue;
 
         const ProtobufCFieldDescriptor *field =

@@ -36,7 +36,7 @@ struct net_server {
     atomic_int verdict;        /* Kmw__Reply__Verdict of the following replies */
     atomic_bool holds_replies; /* replies are withheld until this is cleared */
     atomic_int n_before_hold;  /* but not those to the first this many calls */
-    atomic_int n_blocking; /* the first this many calls occupy their I/O threads until it is 0 */
+    atomic_int n_blocking;  /* the first this many calls occupy their I/O threads until it is 0 */
     atomic_int n_own_calls; /* the calls on the listener's own threads, not on borrowed ones */
     atomic_bool admits_anonymous; /* as if the policy had `issuers` */
     atomic_bool has_no_lease;     /* it lists no servers, and replies RETRY_OTHER to all else */
