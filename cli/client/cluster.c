@@ -271,7 +271,7 @@ enum cli_exit cluster_try_call_server(const Kmw__Server *server, Kmw__Request *r
     unsigned timeout_ms = request->timeout_ms ? request->timeout_ms : single_server_timeout_ms();
     KM_CLEANUP(cluster_free_client)
     struct km_client *client =
-        cluster_open_server(cli_options.config, &entry, timeout_ms, false /* is_pinned */);
+        cluster_open_server(cli_options.config, &entry, timeout_ms, true /* is_pinned */);
 
     if (!client)
         return CALL_FAILURE(CLI_FAILED, error, "cannot create a client for server %s",

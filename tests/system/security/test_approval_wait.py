@@ -22,12 +22,13 @@ EXAMPLE_ID = "5f0c2a91d3e8b746"
 
 
 class Waiter:
-    """A command that has begun to wait for the approval `id`."""
+    """A command that has begun to wait for the approval `id`. `identity` may be a client.conf."""
 
     def __init__(self, test, identity, *arguments, operands=()):
         self._log = test.enterContext(tempfile.NamedTemporaryFile())
         command = [BUILD / "keymoot", *arguments, "--wait"]
-        command += ["--config", test.cluster.config(identity), *operands]
+        config = identity if isinstance(identity, Path) else test.cluster.config(identity)
+        command += ["--config", config, *operands]
         options = {"stdout": subprocess.PIPE, "stderr": self._log, "cwd": test.cluster.directory}
 
         self.process = test.enterContext(subprocess.Popen(command, text=True, **options))
@@ -56,6 +57,18 @@ class Waiting(ApprovalTest):
         pin.write_bytes(USER_PIN)
         pin.chmod(0o600)
         return "--token", "shared", "--pin-file", pin
+
+    def test_a_step_for_one_server_goes_there_after_the_wait(self):
+        self.start(entry("master-key"), size=3)
+        config = self.cluster.config(OPERATOR)
+
+        # Once it knew the other servers, the client would prefer the one in this zone.
+        for zone in "bc":
+            text = re.sub(r"(?m)^zone *=.*\n", "", self.cluster.config(OPERATOR).read_text())
+            config.write_text(f"zone = {zone}\n{text}")
+            waiter = Waiter(self, config, "master-key", "rotate", "--generate")
+            self.approve(waiter.id)
+            self.assertIn("The master key is now", waiter.finish())
 
     def policy_change(self):
         path = self.cluster.directory / "new.yaml"
