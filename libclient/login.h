@@ -61,8 +61,9 @@ void login_trust_all_keys(struct login *login);
 enum km_err login_try_call(struct login *login, Kmw__Request *request, bool is_change,
                            Kmw__Reply **ret, struct km_error *error);
 
-/* Sends up to KM_LONG_BATCH_MAX key uses in one round trip. Sets the NULL `ret[i]` to the reply to
- * `requests[i]`, for cluster_accept_reply. If it stays NULL, send that request on its own. */
+/* Sends up to KM_LONG_BATCH_MAX key uses or reads in one round trip. Sets the NULL `ret[i]` to the
+ * reply to `requests[i]`, for cluster_accept_reply. If it stays NULL, send that request on its own.
+ */
 void login_send_batch(struct login *login, Kmw__Request *const *requests, size_t n,
                       Kmw__Reply **ret);
 

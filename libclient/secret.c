@@ -13,6 +13,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 static enum km_err name_secret(const char *name, uint32_t version, Kmw__Key *ret,
                                struct km_error *error)
@@ -61,26 +62,91 @@ static enum km_err take_value(const Kmw__Reply *reply, struct secret_value *ret,
     return err ? km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY) : KM_OK;
 }
 
+/* It points into itself, so it cannot be moved. */
+struct read_request {
+    Kmw__Key key;
+    Kmw__ObjectGet body;
+    Kmw__Request request;
+};
+
+static enum km_err prepare_read(const char *name, uint32_t version, struct read_request *ret,
+                                struct km_error *error)
+{
+    kmw__object_get__init(&ret->body);
+    ret->body.key = &ret->key;
+    ret->body.with_secrets = true;
+    ret->request = km_request_of(&ret->body.base);
+    ret->request.export_id = km_random_id(); /* retries share an approval */
+
+    return name_secret(name, version, &ret->key, error);
+}
+
 enum km_err secret_get_described(struct login *login, const char *name, uint32_t version,
                                  struct secret_value *ret, Kmw__Reply **ret_reply,
                                  const Kmw__Object **ret_object, struct km_error *error)
 {
-    Kmw__Key key;
-    Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
-    Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    struct read_request read;
 
-    body.key = &key;
-    body.with_secrets = true;
-    request.export_id = km_random_id(); /* retries share an approval */
-
-    KM_TRY(name_secret(name, version, &key, error));
-    KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
+    KM_TRY(prepare_read(name, version, &read, error));
+    KM_TRY(login_try_call(login, &read.request, false /* is_change */, &reply, error));
     KM_TRY(take_value(reply, ret, error));
 
     *ret_object = object_of(reply);
     *ret_reply = KM_TAKE(reply);
     return KM_OK;
+}
+
+/* Takes `batched`, the reply from a batch. If that is NULL, sends the request by itself. */
+static enum km_err finish_read(struct login *login, Kmw__Request *request, Kmw__Reply *batched,
+                               struct secret_read *read)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+
+    /* Only a request by itself can wait for its votes. */
+    if (batched && batched->failure == KMW__REPLY__FAILURE__PENDING)
+        kmw__reply__free_unpacked(KM_TAKE(batched), NULL);
+
+    KM_TRY(batched ? cluster_accept_reply(request, batched, &reply, &read->error)
+                   : login_try_call(login, request, false /* is_change */, &reply, &read->error));
+    return take_value(reply, &read->value, &read->error);
+}
+
+static void read_batch(struct login *login, struct secret_read *reads, size_t n,
+                       bool *is_unreachable)
+{
+    struct read_request prepared[KM_LONG_BATCH_MAX];
+    Kmw__Request *requests[KM_LONG_BATCH_MAX];
+    Kmw__Reply *replies[KM_LONG_BATCH_MAX] = {};
+    size_t n_requests = 0;
+
+    for (size_t i = 0; i < n; i++) {
+        reads[i].err = prepare_read(reads[i].name, SECRET_CURRENT, &prepared[i], &reads[i].error);
+        if (!reads[i].err)
+            requests[n_requests++] = &prepared[i].request;
+    }
+
+    if (n_requests > 1 && !*is_unreachable)
+        login_send_batch(login, requests, n_requests, replies);
+
+    for (size_t i = 0, k = 0; i < n; i++) {
+        if (reads[i].err)
+            continue;
+
+        Kmw__Reply *batched = replies[k++];
+        reads[i].err = *is_unreachable && !batched
+                           ? KM_ERR_NET
+                           : finish_read(login, &prepared[i].request, batched, &reads[i]);
+        *is_unreachable |= reads[i].err == KM_ERR_NET;
+    }
+}
+
+void secret_get_all(struct login *login, struct secret_read *reads, size_t n)
+{
+    bool is_unreachable = false;
+
+    for (size_t i = 0; i < n; i += KM_LONG_BATCH_MAX)
+        read_batch(login, &reads[i], MIN(n - i, KM_LONG_BATCH_MAX), &is_unreachable);
 }
 
 enum km_err secret_get(struct login *login, const char *name, uint32_t version,

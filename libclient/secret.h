@@ -25,6 +25,18 @@ struct secret_value {
 enum km_err secret_get(struct login *login, const char *name, uint32_t version,
                        struct secret_value *ret, struct km_error *error) KM_CHECKED;
 
+/* One of several reads. The caller sets `name`, zeroes the rest, and frees `value.bytes`. */
+struct secret_read {
+    const char *name;
+    struct secret_value value;
+    enum km_err err;
+    struct km_error error;
+};
+
+/* Reads the current versions of `n` secrets, a hundred in each round trip. Once the cluster is
+ * unreachable, the remaining reads get KM_ERR_NET without a text. */
+void secret_get_all(struct login *login, struct secret_read *reads, size_t n);
+
 /* As secret_get, but also returns the version's description without its value. `*ret_object` points
  * into `*ret_reply`, which the caller frees. */
 enum km_err secret_get_described(struct login *login, const char *name, uint32_t version,

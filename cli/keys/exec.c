@@ -36,6 +36,13 @@
 
 enum binding_kind { AS_FILE, AS_VALUE, AS_TEMPLATE, N_KINDS };
 
+/* A file consists of pieces: each is a text, and then the value of a secret. */
+struct piece {
+    const char *text;
+    const char *reference; /* NAME[#FIELD], or NULL */
+    bool is_multiline;     /* the value may have line breaks */
+};
+
 /* One --secret, --env or --template option. */
 struct binding {
     enum binding_kind kind;
@@ -43,15 +50,15 @@ struct binding {
     const char *argument;          /* NAME[#FIELD], or the path of the template */
     char *template;                /* its text */
     char *path;                    /* of the file for the program; NULL with AS_VALUE */
-    const struct km_secret *value; /* with AS_VALUE; borrowed from the cache */
+    const struct km_secret *value; /* with AS_VALUE; the job owns it */
+    struct piece *pieces;
+    size_t n_pieces;
 };
 
-/* A secret or one of its fields. Each secret is read once, so that its fields belong to one version
- * and need one approval. */
-struct cached {
-    struct cached *next;
-    char *name;                /* NULL for a field */
-    struct secret_value value; /* has no bytes after a failure */
+/* The value of one field of a secret. */
+struct field {
+    struct field *next;
+    struct km_secret bytes;
 };
 
 struct job {
@@ -63,8 +70,11 @@ struct job {
     id_t gid;         /* NO_ID: the groups of that user */
 
     struct login *login;
-    struct cached *cache;
-    bool is_unreachable;
+
+    /* Each is read once, so that its fields belong to one version and need one approval. */
+    struct secret_read *secrets; /* owns the names */
+    size_t n_secrets;
+    struct field *fields;
 };
 
 static char *copy_text(const char *text, size_t len)
@@ -152,16 +162,22 @@ static void job_fini(struct job *job)
         free(job->bindings[i].variable);
         free(job->bindings[i].template);
         free(job->bindings[i].path);
+        free(job->bindings[i].pieces);
     }
     free(job->bindings);
 
-    while (job->cache) {
-        struct cached *entry = job->cache;
+    for (size_t i = 0; i < job->n_secrets; i++) {
+        km_secret_free(&job->secrets[i].value.bytes);
+        free((char *)job->secrets[i].name);
+    }
+    free(job->secrets);
 
-        job->cache = entry->next;
-        km_secret_free(&entry->value.bytes);
-        free(entry->name);
-        free(entry);
+    while (job->fields) {
+        struct field *field = job->fields;
+
+        job->fields = field->next;
+        km_secret_free(&field->bytes);
+        free(field);
     }
 }
 
@@ -235,51 +251,53 @@ static bool switch_user(const struct job *job)
 
 /* --- secrets --- */
 
-static struct cached *add_to_cache(struct job *job)
-{
-    struct cached *entry = km_calloc(1, sizeof(*entry));
-
-    entry->next = job->cache;
-    job->cache = entry;
-    return entry;
-}
-
-static const struct cached *fetch(struct job *job, const char *name, size_t len)
-{
-    struct km_error error = {0};
-    struct cached *entry;
-
-    for (entry = job->cache; entry; entry = entry->next)
-        if (entry->name && strlen(entry->name) == len && memcmp(entry->name, name, len) == 0)
-            return entry;
-
-    entry = add_to_cache(job);
-    entry->name = copy_text(name, len);
-    if (job->is_unreachable)
-        return entry;
-
-    enum km_err err = secret_get(job->login, entry->name, SECRET_CURRENT, &entry->value, &error);
-    if (err)
-        secret_log_failure(entry->name, err, &error);
-    job->is_unreachable = err == KM_ERR_NET;
-    return entry;
-}
-
-/* Returns the value of NAME[#FIELD], borrowed from the cache, or NULL after logging the reason. An
- * empty field stands for the whole secret, so that a name can contain '#'. */
-static const struct km_secret *look_up(struct job *job, const char *reference)
+/* Returns the length of the NAME in NAME[#FIELD]. An empty field stands for the whole secret, so
+ * that a name can contain '#'. */
+static size_t name_len_of(const char *reference)
 {
     const char *mark = strrchr(reference, '#');
-    size_t name_len = mark ? (size_t)(mark - reference) : strlen(reference);
-    const struct cached *secret = fetch(job, reference, name_len);
 
-    if (!secret->value.bytes.data)
+    return mark ? (size_t)(mark - reference) : strlen(reference);
+}
+
+static struct secret_read *find_secret(const struct job *job, const char *reference)
+{
+    const size_t len = name_len_of(reference);
+
+    for (size_t i = 0; i < job->n_secrets; i++)
+        if (strlen(job->secrets[i].name) == len &&
+            memcmp(job->secrets[i].name, reference, len) == 0)
+            return &job->secrets[i];
+    return NULL;
+}
+
+static void need_secret(struct job *job, const char *reference)
+{
+    if (find_secret(job, reference))
+        return;
+
+    job->secrets = reallocarray(job->secrets, job->n_secrets + 1, sizeof(*job->secrets));
+    km_check_allocation(job->secrets != NULL);
+    job->secrets[job->n_secrets++] =
+        (struct secret_read){.name = copy_text(reference, name_len_of(reference))};
+}
+
+/* Returns the value of NAME[#FIELD], which the job owns, or NULL. The reason is logged. */
+static const struct km_secret *look_up(struct job *job, const char *reference)
+{
+    const struct secret_read *secret = find_secret(job, reference);
+    const char *mark = reference + name_len_of(reference);
+
+    if (secret->err)
         return NULL;
-    if (!mark || mark[1] == '\0')
+    if (mark[0] == '\0' || mark[1] == '\0')
         return &secret->value.bytes;
 
-    struct km_secret *field = &add_to_cache(job)->value.bytes;
-    return secret_copy_field(secret->name, &secret->value, mark + 1, field) ? field : NULL;
+    struct field *field = km_calloc(1, sizeof(*field));
+    field->next = job->fields;
+    job->fields = field;
+    return secret_copy_field(secret->name, &secret->value, mark + 1, &field->bytes) ? &field->bytes
+                                                                                    : NULL;
 }
 
 static bool write_bytes(int fd, const void *data, size_t len)
@@ -348,25 +366,31 @@ static bool write_in_line(struct job *job, const struct binding *binding, const 
     return value && write_bytes(fd, value->data, value->len);
 }
 
-/* Modifies the template. Values are not searched for placeholders, so whoever writes one secret
- * cannot include another. */
-static bool write_template(struct job *job, struct binding *binding, int fd)
+static void add_piece(struct binding *binding, struct piece piece)
+{
+    binding->pieces = reallocarray(binding->pieces, binding->n_pieces + 1, sizeof(piece));
+    km_check_allocation(binding->pieces != NULL);
+    binding->pieces[binding->n_pieces++] = piece;
+}
+
+/* Divides the template into its pieces, and so modifies it. */
+static bool parse_template(struct binding *binding)
 {
     char *rest = binding->template;
     char *reference = NULL;
     bool is_multiline = false;
-    bool has_all = true;
 
-    for (const char *start; (start = find_placeholder(rest, &reference, &is_multiline));) {
+    for (char *start; (start = find_placeholder(rest, &reference, &is_multiline));) {
         char *end = memmem(reference, strcspn(reference, "\n"), "}}", 2);
 
         if (!end)
             return KM_LOG_FAILURE(false,
                                   "%s: a {{ secret is not closed on its line" KM_REMEDY "add }}",
                                   binding->argument);
-        if (!write_bytes(fd, rest, (size_t)(start - rest)))
-            return false;
 
+        struct piece piece = {.text = rest, .is_multiline = is_multiline};
+
+        *start = '\0';
         rest = end + 2;
         while (end > reference && strchr(BLANKS, end[-1]))
             end--;
@@ -375,11 +399,55 @@ static bool write_template(struct job *job, struct binding *binding, int fd)
             end--;
         }
         *end = '\0';
-        has_all &= is_multiline ? write_secret(job, reference, fd)
-                                : write_in_line(job, binding, reference, fd);
+        piece.reference = reference;
+        add_piece(binding, piece);
     }
 
-    return has_all && write_bytes(fd, rest, strlen(rest));
+    add_piece(binding, (struct piece){.text = rest});
+    return true;
+}
+
+/* Values are not searched for placeholders, so whoever writes one secret cannot include another. */
+static bool write_pieces(struct job *job, const struct binding *binding, int fd)
+{
+    bool has_all = true;
+
+    for (size_t i = 0; i < binding->n_pieces; i++) {
+        const struct piece *piece = &binding->pieces[i];
+
+        if (!write_bytes(fd, piece->text, strlen(piece->text)))
+            return false;
+        if (piece->reference)
+            has_all &= piece->is_multiline ? write_secret(job, piece->reference, fd)
+                                           : write_in_line(job, binding, piece->reference, fd);
+    }
+
+    return has_all;
+}
+
+/* Reads every secret that the bindings name. Logs the failures, but returns false only if a
+ * template is malformed. */
+static bool read_secrets(struct job *job)
+{
+    for (size_t i = 0; i < job->n_bindings; i++) {
+        struct binding *binding = &job->bindings[i];
+
+        if (!binding->template)
+            add_piece(binding, (struct piece){"", binding->argument, .is_multiline = true});
+        else if (!parse_template(binding))
+            return false;
+
+        for (size_t k = 0; k < binding->n_pieces; k++)
+            if (binding->pieces[k].reference)
+                need_secret(job, binding->pieces[k].reference);
+    }
+
+    secret_get_all(job->login, job->secrets, job->n_secrets);
+
+    for (size_t i = 0; i < job->n_secrets; i++)
+        if (job->secrets[i].err && job->secrets[i].error.cause[0] != '\0')
+            secret_log_failure(job->secrets[i].name, job->secrets[i].err, &job->secrets[i].error);
+    return true;
 }
 
 static bool provide_file(struct job *job, struct binding *binding)
@@ -388,9 +456,7 @@ static bool provide_file(struct job *job, struct binding *binding)
     if (fd < 0)
         return false;
 
-    bool is_written = binding->template ? write_template(job, binding, fd)
-                                        : write_secret(job, binding->argument, fd);
-    if (is_written)
+    if (write_pieces(job, binding, fd))
         binding->path = exec_file_publish(fd, binding->variable, job->uid);
     return binding->path != NULL;
 }
@@ -419,6 +485,12 @@ static bool provide_all(struct job *job)
     if (login_open(cli_options.token, cli_options.pin_file, &job->login) != CLI_OK)
         return false;
 
+    bool is_read = read_secrets(job);
+
+    login_close(job->login);
+    if (!is_read)
+        return false;
+
     for (size_t i = 0; i < job->n_bindings; i++) {
         struct binding *binding = &job->bindings[i];
 
@@ -428,7 +500,6 @@ static bool provide_all(struct job *job)
             has_all &= provide_file(job, binding);
     }
 
-    login_close(job->login);
     return has_all;
 }
 

@@ -213,6 +213,11 @@ static void finish_member(struct km_call *member)
     pack_call(member);
 }
 
+static bool is_key_use(const struct km_call *member)
+{
+    return member->in->op_case == KMW__REQUEST__OP_USE;
+}
+
 /* Runs a member up to its use of the key. Returns true if that may happen within the batch. */
 static bool start_member(struct km_batch *batch, size_t i, bool *ret_blocks)
 {
@@ -220,8 +225,9 @@ static bool start_member(struct km_batch *batch, size_t i, bool *ret_blocks)
     bool may_be_slow = batch->call->in->batch->is_for_one_caller;
     struct km_call *member = batch->members[i];
 
-    if (km_pipeline_decode(member, messages[i].data, messages[i].len) != KM_FLOW_CONTINUE ||
-        member->in->op_case != KMW__REQUEST__OP_USE)
+    if (km_pipeline_decode(member, messages[i].data, messages[i].len) != KM_FLOW_CONTINUE)
+        return false;
+    if (!is_key_use(member) && !(may_be_slow && member->in->op_case == KMW__REQUEST__OP_OBJECT_GET))
         return false;
     if (batch->decided < i)
         km_pipeline_share_decision(member, messages[i], batch->members[batch->decided],
@@ -267,7 +273,7 @@ static enum km_flow execute_batch(struct km_call *call)
 
         batch->members[i] = member;
         bool is_ready = start_member(batch, i, &blocks[n_pending]);
-        if (is_ready && !blocks[n_pending] && km_use_is_quick(member)) {
+        if (is_ready && !blocks[n_pending] && is_key_use(member) && km_use_is_quick(member)) {
             quick[n_quick++] = member;
             batch->decided = i;
         } else if (is_ready && call->request) { /* it came from the network */

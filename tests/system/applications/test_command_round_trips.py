@@ -3,12 +3,13 @@
 
 import json
 import os
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import pytest
 
-from fixture import USER_PIN, wait_until
+from fixture import BUILD, USER_PIN, wait_until
 from fixture.agent import write_private
 from fixture.application import run_pkcs11_tool
 from fixture.forwarder import Forwarder
@@ -89,6 +90,23 @@ class CommandRoundTrips(RoundTripTest):
 
         for line in "secret get few/a", "sign @text --key signer --out @signature --force":
             self.assert_usually_at_most(2 * HANDSHAKE + 2, lambda: self.keymoot(line))
+
+    def test_exec_reads_many_secrets_at_once_and_audits_each(self):
+        def run():
+            bindings = [f"--env=V{i}=many/{i}" for i in range(30)]
+            options = "--token", "shared", "--pin-file", self.pin_file, "--config", config
+            command = BUILD / "keymoot", "exec", *options, *bindings, "printenv", "V0", "V29"
+            self.assertEqual(subprocess.check_output(command), b"value 0\nvalue 29\n")
+            runs.append(command)
+
+        self.start(size=3)
+        config, runs = self.cluster.directory / "client.conf", []
+        for i in range(30):
+            self.assert_ok(self.user.put_secret(f"many/{i}", b"value %d" % i))
+
+        self.assert_usually_at_most(2 * HANDSHAKE + 2, run)
+        records = self.cluster.final_audit_records("object.export")
+        self.assertGreaterEqual(len(records), 30 * len(runs))
 
     def test_a_default_token_costs_no_further_connections(self):
         def list_keys():
