@@ -52,8 +52,8 @@ static bool show_keys(const char *who)
     if (code == CLI_UNREACHABLE)
         cli_exit(code);
 
-    /* A custodian never connects, so the list cannot have it. */
-    if (strncmp(who, "custodian/", strlen("custodian/")) == 0)
+    /* A custodian with the CA's certificate never connects, so the list cannot have it. */
+    if (n == 0 && strncmp(who, "custodian/", strlen("custodian/")) == 0)
         km_log(KM_LOG_WARN, "the cluster cannot check the name %s; check the spelling", who);
     else if (code == CLI_OK && n == 0)
         km_log(KM_LOG_WARN, "the cluster has not seen %s; check the spelling", who);

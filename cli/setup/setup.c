@@ -305,8 +305,10 @@ static enum cli_exit check_existing_conf(struct setup *setup)
         return KM_LOG_FAILURE(
             CLI_CONFLICT,
             "%s exists already, for server %s of cluster %s in zone %s at %s" KM_REMEDY
-            "nothing was changed; choose another --dir for another server",
-            path.text, conf.name, conf.cluster, conf.zone, conf.address);
+            "nothing was changed; %s",
+            path.text, conf.name, conf.cluster, conf.zone, conf.address,
+            setup->is_restore ? "after a failed restore, move that file and server/ aside"
+                              : "choose another --dir for another server");
     if (unmet)
         return KM_LOG_FAILURE(
             CLI_CONFLICT,

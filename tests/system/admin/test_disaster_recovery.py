@@ -122,6 +122,10 @@ class DisasterRecovery(Disaster):
         before = contents(self.admin)
 
         self.assert_fails(self.try_set_up(shares=""), "share")
+        config = self.a.config.read_text()
+        self.a.config.write_text(config.replace("cluster = ", "cluster = mistyped-", 1))
+        self.assert_fails(self.try_set_up(), "move that file and server/ aside")
+        self.move_aside(self.a, "server.conf", "server")
         self.assert_fails(self.try_set_up("--fingerprint", "0" * 64), "given fingerprint")
 
         old_b.rename(self.b.directory)
