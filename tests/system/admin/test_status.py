@@ -71,7 +71,10 @@ class Status(ClusterTest):
         wait_until(lambda: measured_by_follower() == {leader.name, lost.name}, "both are measured")
         text = cluster.run("cluster", "status")
         self.assertRegex(text, r"ROUND TRIP \(ms\) +a +b +c *\nfrom a +- ")
-        self.assertLessEqual(max(len(line) for line in text.splitlines()), 100)
+
+        # Only a terminal gets a finding's remedy in several lines.
+        lines = [line for line in text.splitlines() if not line.startswith("remedy: ")]
+        self.assertLessEqual(max(map(len, lines)), 100)
 
         lost.kill()
         cluster.new_token(server=leader)
