@@ -256,7 +256,7 @@ class Prometheus(MonitoringTest, ApprovalTest, GuideTest):
         )
 
         self.approve(approval)
-        self.succeeds("officer/ana", *invite)
+        self.succeeds("officer/ana", *command)
         notified("/officers", "KeymootApprovalPending", "resolved")
 
         auditor = self.cluster.auditor()
