@@ -62,7 +62,7 @@ static enum km_err take_value(const Kmw__Reply *reply, struct secret_value *ret,
     return err ? km_fail(error, KM_ERR_NOMEM, KM_SECRET_NO_MEMORY) : KM_OK;
 }
 
-/* It points into itself, so it cannot be moved. */
+/* The request for one secret's value. `request` points to the other members, so do not copy it. */
 struct read_request {
     Kmw__Key key;
     Kmw__ObjectGet body;
@@ -97,7 +97,8 @@ enum km_err secret_get_described(struct login *login, const char *name, uint32_t
     return KM_OK;
 }
 
-/* Takes `batched`, the reply from a batch. If that is NULL, sends the request by itself. */
+/* Completes `read` from `batched`, its reply in a batch, and frees that. Without such a reply, it
+ * sends `request` alone. */
 static enum km_err finish_read(struct login *login, Kmw__Request *request, Kmw__Reply *batched,
                                struct secret_read *read)
 {

@@ -50,7 +50,7 @@ struct binding {
     const char *argument;          /* NAME[#FIELD], or the path of the template */
     char *template;                /* its text */
     char *path;                    /* of the file for the program; NULL with AS_VALUE */
-    const struct km_secret *value; /* with AS_VALUE; the job owns it */
+    const struct km_secret *value; /* with AS_VALUE; borrowed from the job */
     struct piece *pieces;
     size_t n_pieces;
 };
@@ -68,8 +68,6 @@ struct job {
     const char *user; /* --user, or NULL */
     id_t uid;         /* of --user or --owner, or NO_ID */
     id_t gid;         /* NO_ID: the groups of that user */
-
-    struct login *login;
 
     /* Each is read once, so that its fields belong to one version and need one approval. */
     struct secret_read *secrets; /* owns the names */
@@ -282,7 +280,8 @@ static void need_secret(struct job *job, const char *reference)
         (struct secret_read){.name = copy_text(reference, name_len_of(reference))};
 }
 
-/* Returns the value of NAME[#FIELD], which the job owns, or NULL. The reason is logged. */
+/* Returns the value of NAME[#FIELD], which lives as long as `job`. Returns NULL if the secret could
+ * not be read or lacks the field; both have been logged by then. */
 static const struct km_secret *look_up(struct job *job, const char *reference)
 {
     const struct secret_read *secret = find_secret(job, reference);
@@ -425,9 +424,8 @@ static bool write_pieces(struct job *job, const struct binding *binding, int fd)
     return has_all;
 }
 
-/* Reads every secret that the bindings name. Logs the failures, but returns false only if a
- * template is malformed. */
-static bool read_secrets(struct job *job)
+/* Fills job->secrets with the names that the bindings use. False if a template is malformed. */
+static bool list_secrets(struct job *job)
 {
     for (size_t i = 0; i < job->n_bindings; i++) {
         struct binding *binding = &job->bindings[i];
@@ -442,7 +440,20 @@ static bool read_secrets(struct job *job)
                 need_secret(job, binding->pieces[k].reference);
     }
 
-    secret_get_all(job->login, job->secrets, job->n_secrets);
+    return true;
+}
+
+/* False if the login cannot be set up. A secret that cannot be read keeps its logged error. */
+static bool read_secrets(struct job *job)
+{
+    struct login *login = NULL;
+
+    context_require_token();
+    if (login_open(cli_options.token, cli_options.pin_file, &login) != CLI_OK)
+        return false;
+
+    secret_get_all(login, job->secrets, job->n_secrets);
+    login_close(login);
 
     for (size_t i = 0; i < job->n_secrets; i++)
         if (job->secrets[i].err && job->secrets[i].error.cause[0] != '\0')
@@ -480,15 +491,7 @@ static bool provide_all(struct job *job)
 
     if (job->n_bindings == 0)
         return true;
-
-    context_require_token();
-    if (login_open(cli_options.token, cli_options.pin_file, &job->login) != CLI_OK)
-        return false;
-
-    bool is_read = read_secrets(job);
-
-    login_close(job->login);
-    if (!is_read)
+    if (!list_secrets(job) || !read_secrets(job))
         return false;
 
     for (size_t i = 0; i < job->n_bindings; i++) {
