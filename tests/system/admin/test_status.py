@@ -3,7 +3,7 @@
 
 import json
 
-from fixture import ClusterTest, wait_until
+from fixture import TEST_POLICY, ClusterTest, wait_until
 from fixture.backup import take_backup
 
 
@@ -62,6 +62,7 @@ class Status(ClusterTest):
 
     def test_every_server_reports_its_round_trips_and_a_lost_one_lags(self):
         cluster = self.start_cluster(3)
+        cluster.apply_policy(TEST_POLICY)  # the starter policy would add a finding
         leader = cluster.leader()
         follower, lost = (server for server in cluster.servers if server is not leader)
 
@@ -71,10 +72,7 @@ class Status(ClusterTest):
         wait_until(lambda: measured_by_follower() == {leader.name, lost.name}, "both are measured")
         text = cluster.run("cluster", "status")
         self.assertRegex(text, r"ROUND TRIP \(ms\) +a +b +c *\nfrom a +- ")
-
-        # Only a terminal gets a finding's remedy in several lines.
-        lines = [line for line in text.splitlines() if not line.startswith("remedy: ")]
-        self.assertLessEqual(max(map(len, lines)), 100)
+        self.assertLessEqual(max(len(line) for line in text.splitlines()), 100)
 
         lost.kill()
         cluster.new_token(server=leader)
