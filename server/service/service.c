@@ -218,7 +218,18 @@ static bool is_key_use(const struct km_call *member)
     return member->in->op_case == KMW__REQUEST__OP_USE;
 }
 
-/* Runs a member up to its use of the key. Returns true if that may happen within the batch. */
+/* Other objects can be much larger than a secret, and a hundred copies would take too much memory.
+ */
+static bool is_read_of_secret(const struct km_call *member)
+{
+    if (member->in->op_case != KMW__REQUEST__OP_OBJECT_GET)
+        return false;
+
+    const Kmw__Key *key = member->in->object_get->key;
+    return key && key->secret[0] != '\0';
+}
+
+/* Runs a member up to its use of a key or its read. True if that may happen within the batch. */
 static bool start_member(struct km_batch *batch, size_t i, bool *ret_blocks)
 {
     const ProtobufCBinaryData *messages = batch->call->in->batch->messages;
@@ -227,7 +238,7 @@ static bool start_member(struct km_batch *batch, size_t i, bool *ret_blocks)
 
     if (km_pipeline_decode(member, messages[i].data, messages[i].len) != KM_FLOW_CONTINUE)
         return false;
-    if (!is_key_use(member) && !(may_be_slow && member->in->op_case == KMW__REQUEST__OP_OBJECT_GET))
+    if (!is_key_use(member) && !(may_be_slow && is_read_of_secret(member)))
         return false;
     if (batch->decided < i)
         km_pipeline_share_decision(member, messages[i], batch->members[batch->decided],

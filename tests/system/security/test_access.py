@@ -208,6 +208,32 @@ class Batches(ClusterTest):
         for use, reply in zip(uses[::2], replies[::2]):
             self.assertEqual(reply.use.data, user.call(use=use).use.data)
 
+    def test_each_read_of_a_secret_in_a_batch_is_decided_and_audited(self):
+        for name in "open", "closed":
+            self.assert_ok(self.user.put_secret(name, f"value of {name}".encode()))
+        forbid = "  - {id: no, who: anyone, forbid: [export], class: closed}\n"
+        self.cluster.apply_policy(TEST_POLICY + forbid + "classes: {closed: {label: closed}}\n")
+
+        def read(name, **fields):
+            return self.encode(object_get={"key": {"secret": name}, "with_secrets": True}, **fields)
+
+        messages = [read("open"), read("closed"), read("open", ticket=None), read("open")]
+        reply = self.assert_ok(self.user.call(batch={"messages": messages}))
+        self.assertNotIn(b"value of", reply.SerializeToString())
+
+        reply = self.assert_ok(self.user.call(batch={"messages": messages, "is_for_one_caller": 1}))
+        shown = [b"value of" in message for message in reply.batch.messages]
+        self.assertEqual(shown, [True, False, False, True])
+
+        records = self.cluster.final_audit_records("object.export")
+        self.assertEqual(sorted(bool(each.get("denied")) for each in records), [False, False, True])
+
+    def test_a_batch_reads_no_objects_but_secrets(self):
+        message = self.encode(object_get={"key": self.use.key})
+        batch = {"messages": [message], "is_for_one_caller": True}
+        reply = self.assert_ok(self.user.call(batch=batch))
+        self.assertIn(b"cannot run in a batch", reply.batch.messages[0])
+
     def test_a_batch_has_at_most_eight_requests(self):
         self.assert_ok(self.user.call(batch={"messages": [self.valid] * 8}))
         self.assert_refused(self.user.call(batch={"messages": [self.valid] * 9}), "DEVICE_ERROR")
