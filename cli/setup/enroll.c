@@ -357,7 +357,7 @@ static enum cli_exit unlock_key(struct enrollment *job, ProtobufCBinaryData pass
     if (!take_ca_certificate(job))
         return KM_LOG_FAILURE(CLI_FAILED,
                               "cannot open the invitation: it is damaged, or the master key was "
-                              "replaced since" KM_REMEDY "ask for a new one");
+                              "replaced since" KM_REMEDY "ask for a new one, with another name");
 
     return encode_key(job, &error) == KM_OK ? CLI_OK : cli_fail(CLI_FAILED, &error);
 }
@@ -389,8 +389,9 @@ static enum cli_exit request_certificate(struct enrollment *job)
     if (error.rv == CKR_KEY_CHANGED) /* another invitation has enrolled the installed key */
         return refuse_to_replace(job->paths[KEY]);
 
-    /* Keep the pending key after any other failure, because the cluster may have enrolled it. */
-    if (cli_is_refusal(code) && !job->is_retry)
+    /* Keep the pending key after any other failure, because the cluster may have enrolled it. An
+     * earlier run may have bound the invitation to a pending claim, so that always stays. */
+    if (cli_is_refusal(code) && !job->is_retry && !brings_key(job))
         unlink(job->pending);
     if (code != CLI_OK)
         return cli_fail(code, &error);

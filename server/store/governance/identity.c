@@ -499,6 +499,12 @@ bool km_apply_identity_invite(struct km_state *state, const Kml__IdentityInvite 
                                "use another name for another machine, or add --replace to revoke "
                                "its key when the invitation is used",
                                body->who);
+
+    /* The earlier invitation may have been claimed since the server checked the name. */
+    if (km_identity_is_certified_by_ca(body->who) && draft.record.invitation &&
+        draft.record.invitation->used_by.len > 0)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "the name %s has been used" KM_REMEDY "choose another", body->who);
     if (km_identity_key(&draft.record, body->key))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "an invitation needs a key of its own");
 

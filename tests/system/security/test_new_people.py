@@ -74,6 +74,8 @@ class NewPeople(ApprovalTest):
             self.assertTrue(reply.certificate.key_passphrase)
 
         # The first holder has not used the key yet, and must not get to share the name.
+        listed = self.assert_ok(self.ana.call(identity_list={})).identity_list.entries
+        self.assertEqual([each.state for each in listed if each.who == "operator/new"], ["active"])
         second = try_enroll(self.out, self.cluster.directory / "second", "--no-passphrase")
         self.assertIn("the invitation has been used", second.stderr)
         again = self.keymoot("officer/ana", *self.invite("operator/new", *self.ca))

@@ -93,6 +93,8 @@ static const char *invitation_state(struct km_call *call, const Kml__Identity *r
 
     if (record->suspension)
         return "suspended";
+    if (record->invitation->used_by.len > 0) /* its holder has a key that outlasts it */
+        return "active";
     if (record->invitation->expires_ms <= now_ms)
         return "expired";
 
@@ -121,13 +123,14 @@ static void add_record(struct km_call *call, Kmw__IdentityListReply *out,
         add_key(out, record, record->keys[i], now_ms);
 
     /* An operator's or auditor's key is listed only from its first use on. */
-    if (invitation && (invitation->used_by.len == 0 || record->n_keys == 0) &&
-        invitation->inviter) {
+    bool is_key_unseen = km_identity_is_certified_by_ca(record->who) && record->n_keys == 0;
+
+    if (invitation && (invitation->used_by.len == 0 || is_key_unseen) && invitation->inviter) {
         const char *state = invitation_state(call, record, now_ms);
         Kmw__IdentityInfo *info = add_entry(out, record->who, state, record->suspension);
 
         info->is_enrolled = true;
-        info->expires_s = invitation->expires_ms / 1000;
+        info->expires_s = invitation->used_by.len > 0 ? 0 : invitation->expires_ms / 1000;
         info->invited_by = invitation->inviter->who;
         info->invitation = invitation->key;
     }
