@@ -1,6 +1,6 @@
 dnl SPDX-License-Identifier: Apache-2.0
 AC_PREREQ([2.71])
-AC_INIT([keymoot], [0.1.0-rc1])
+AC_INIT([keymoot], [0.1.0-rc2])
 AC_CONFIG_SRCDIR([module/keymoot-pkcs11.map])
 AC_CONFIG_AUX_DIR([build-aux])
 AC_CONFIG_MACRO_DIR([m4])
