@@ -31,6 +31,7 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr tests/unit/test_a
 	tests/unit/test_store_find tests/unit/test_store_master_key tests/unit/test_store_members \
 	tests/unit/test_store_last_use tests/unit/test_store_memory tests/unit/test_store_quota \
 	tests/unit/test_store_series tests/unit/test_store_destruction tests/unit/test_store_work \
+	tests/unit/test_store_invitations \
 	tests/unit/test_store_invariants tests/unit/test_store_backup tests/unit/test_store_trash \
 	tests/unit/test_store_snapshot tests/unit/test_surface tests/unit/test_template \
 	tests/unit/test_transfer tests/unit/test_watermark tests/unit/test_fork_barrier \
@@ -315,6 +316,9 @@ tests_unit_test_store_snapshot_SOURCES = tests/unit/test_store_snapshot.c \
 	tests/unit/store_fixture.c
 tests_unit_test_store_snapshot_LDADD = $(store_libs)
 
+tests_unit_test_store_invitations_SOURCES = tests/unit/test_store_invitations.c \
+	tests/unit/store_fixture.c
+tests_unit_test_store_invitations_LDADD = $(store_libs)
 tests_unit_test_store_work_SOURCES = tests/unit/test_store_work.c tests/unit/store_fixture.c
 tests_unit_test_store_work_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=pthread_rwlock_unlock \
 	-Wl,--wrap=km_tree_above,--wrap=km_tree_remove,--wrap=km_tree_each

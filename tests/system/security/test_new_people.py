@@ -81,6 +81,26 @@ class NewPeople(ApprovalTest):
         again = self.keymoot("officer/ana", *self.invite("operator/new", *self.ca))
         self.assertIn("the name operator/new has been used", again.stderr)
 
+    def test_a_suspension_does_not_cost_an_interrupted_enrollment_its_claim(self):
+        directory = self.cluster.directory / "new"
+
+        def enroll_during_a_suspension():
+            self.succeeds("officer/ana", "identity", "suspend", "operator/new")
+            self.assertIn("suspended", try_enroll(self.out, directory, "--no-passphrase").stderr)
+            self.succeeds("officer/ana", "identity", "resume", "operator/new")
+
+        self.succeeds("officer/ana", *self.invite("operator/new", *self.ca))
+        enroll_during_a_suspension()
+
+        # This is what a run sends before it writes any other file.
+        (pending,) = directory.glob("pending-*")
+        invitation = read_invitation(self.out)
+        holder = connect_with(self.cluster, invitation.certificate, invitation.key)
+        self.assert_ok(holder.call(identity_enroll={"claim": pending.read_bytes()}))
+
+        enroll_during_a_suspension()
+        succeeded(try_enroll(self.out, directory, "--no-passphrase"))
+
     def test_an_officer_cannot_have_an_old_invitation_unlocked(self):
         self.succeeds("officer/ana", *self.invite("operator/new", *self.ca))
         command = "openssl pkey -pubout -outform DER".split()
