@@ -150,12 +150,15 @@ static enum cli_exit list_custodians(const struct schedule *job)
 
     if (!pki_list_files(path_of(job, "custodians").text, "*.crt", &files))
         return CLI_FAILED;
-    if (files.gl_pathc < quorum_of(job))
+
+    /* Only a policy that pins them can choose to have no spare custodian. */
+    unsigned n_needed = quorum_of(job) + (job->policy->custodians.n == 0);
+    if (files.gl_pathc < n_needed)
         return KM_LOG_FAILURE(CLI_FAILED,
-                              "a backup needs %u custodians, but there are %zu" KM_REMEDY
+                              "nightly backups need %u custodians, but there are %zu" KM_REMEDY
                               "invite them with `keymoot identity invite custodian/NAME`, or put "
                               "their certificates into %s",
-                              quorum_of(job), files.gl_pathc, path_of(job, "custodians").text);
+                              n_needed, files.gl_pathc, path_of(job, "custodians").text);
 
     KM_TRY(cluster_read_conf(cli_options.config, &conf));
 

@@ -112,7 +112,9 @@ class People(BootstrapTest):
         return self.keymoot(*command, stdin=shares)
 
     def test_the_guides_lead_to_a_production_policy_and_replace_people_without_the_ca(self):
-        self.add(*OFFICERS[:2], *CUSTODIANS)
+        self.add(*OFFICERS[:2], *CUSTODIANS[:2])
+        self.refusal("a", f"keymoot backup schedule {self.schedule}", "need 3 custodians")
+        self.add(CUSTODIANS[2])
         message = self.refusal("a", "keymoot policy init", "needs 3 officers")
         self.assertIn("officer/NAME", advised(message, "identity invite"))
         self.add(OFFICERS[2])
