@@ -7,6 +7,8 @@
 
 #include "common/program/renewal/pem_file.h"
 
+#define POLICY_VOTES_MIN 2
+
 static void check_server(struct doctor *doctor, const struct doctor_probe *probe)
 {
     const Kmw__ClusterStatusReply *status = doctor_status_of(probe);
@@ -61,6 +63,12 @@ void doctor_check_production(struct doctor *doctor)
     DOCTOR_EACH_PROBE (probe, doctor->reporter)
         if (doctor_status_of(probe) && !doctor_is_former_member(doctor->reporter, probe))
             check_server(doctor, probe);
+
+    if (doctor->report.status->policy_votes < POLICY_VOTES_MIN) {
+        doctor_add(doctor, DOCTOR_WARNING, "changing the policy takes fewer than %d votes",
+                   POLICY_VOTES_MIN);
+        doctor_remedy(doctor, "follow docs/guides/production-policy.md");
+    }
 
     if (doctor->report.status->backup_time_ms == 0) {
         doctor_add(doctor, DOCTOR_WARNING, "the cluster has never been backed up");

@@ -528,15 +528,23 @@ static bool covers_every_policy_change(const struct km_selector *selector)
            !selector->hours.is_set && selector->until_ms == 0;
 }
 
+unsigned km_policy_votes_for_change(const struct km_policy *policy)
+{
+    unsigned votes = 0;
+
+    for (size_t i = 0; i < policy->n_approvals; i++)
+        if (covers_every_policy_change(&policy->approvals[i].selector) &&
+            policy->approvals[i].need > votes)
+            votes = policy->approvals[i].need;
+
+    return votes;
+}
+
 static enum km_err check_policy_needs_approval(const struct km_policy *policy,
                                                struct km_error *error)
 {
-    if (policy->n_approvals == 0)
+    if (policy->n_approvals == 0 || km_policy_votes_for_change(policy) > 0)
         return KM_OK;
-
-    for (size_t i = 0; i < policy->n_approvals; i++)
-        if (covers_every_policy_change(&policy->approvals[i].selector))
-            return KM_OK;
 
     return km_fail_at(
         error, policy->approvals[0].position,

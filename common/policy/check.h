@@ -69,5 +69,8 @@ const struct km_approval_rule *km_policy_find_approval_without_spare(const struc
                                                                      km_is_revoked_fn *is_revoked,
                                                                      void *arg);
 
+/* Returns the votes that a change of the policy needs, whoever makes it, wherever and whenever. */
+unsigned km_policy_votes_for_change(const struct km_policy *policy);
+
 /* Returns the number of entries in `tests`. */
 size_t km_policy_count_tests(const struct km_policy *policy);

@@ -147,7 +147,8 @@ class Machines(DoctorTest):
         self.assertNotIn("needs an administrator's certificate", self.doctor().stdout)
 
         self.assertNotIn("production", {result["check"] for result in self.results()})
-        for text in "no HSM", "plain file", "no monitoring port", "never been backed up":
+        self.cluster.apply_policy(TEST_POLICY)
+        for text in "no HSM", "plain file", "no monitoring port", "2 votes", "never been backed up":
             self.finds("warning", "production", text, "--production")
 
     def test_nothing_is_changed(self):

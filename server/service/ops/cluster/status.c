@@ -6,6 +6,7 @@
 #include "server/service/ops/cluster/status.h"
 
 #include "common/client/client.h"
+#include "common/policy/check.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/wire/message.h"
@@ -227,6 +228,7 @@ static enum km_flow execute_status(struct km_call *call)
     if (out.hsm)
         km_hsm_watch(km_router_hsm(service->backend));
     out.is_hsm_for_master_key = service->conf.is_hsm_for_master_key;
+    out.policy_votes = km_policy_votes_for_change(call->policy);
     out.audit = audit_status_of(call);
     if (!km_service_is_healthy(service, problem))
         out.problem = km_error_flatten(problem);
