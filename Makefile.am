@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # One non-recursive Makefile; each directory lists what it builds in its own local.mk.
 ACLOCAL_AMFLAGS = -I m4
-AM_CPPFLAGS = -I$(top_builddir) -I$(top_srcdir) --embed-dir=$(top_srcdir)
+AM_CPPFLAGS = -I$(top_builddir) -I$(top_srcdir)
 AM_CFLAGS = $(HARDEN) $(SANITIZE) $(CRYPTO_CFLAGS) $(PROTOBUFC_CFLAGS) $(RAFT_CFLAGS)
 AM_LDFLAGS = $(HARDEN_LDFLAGS) $(SANITIZE)
 
@@ -57,7 +57,7 @@ EXTRA_DIST += .ci/run .clang-format .clang-tidy .editorconfig .flake8 .git-blame
 .PHONY: lint format coverage
 lint: built-sources
 	$(srcdir)/tests/source/lint -std=gnu23 $(DEFS) -I$(abs_top_builddir) -I$(abs_top_srcdir) \
-		--embed-dir=$(abs_top_srcdir) $(filter -I% -DKM_%,$(cli_flags))
+		$(filter -I% -DKM_%,$(cli_flags))
 format:
 	$(srcdir)/tests/source/lint --fix
 

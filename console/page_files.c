@@ -14,58 +14,58 @@ static const struct {
     const char *content;
 } files[] = {
     {"/address.js", (const char[]){
-#embed "console/page/address.js"
+#embed "page/address.js"
     , 0}},
     {"/charts.js", (const char[]){
-#embed "console/page/charts.js"
+#embed "page/charts.js"
     , 0}},
     {"/diff.js", (const char[]){
-#embed "console/page/diff.js"
+#embed "page/diff.js"
     , 0}},
     {"/dom.js", (const char[]){
-#embed "console/page/dom.js"
+#embed "page/dom.js"
     , 0}},
     {"/icon.svg", (const char[]){
-#embed "console/page/icon.svg"
+#embed "page/icon.svg"
     , 0}},
     {"/index.html", (const char[]){
-#embed "console/page/index.html"
+#embed "page/index.html"
     , 0}},
     {"/main.js", (const char[]){
-#embed "console/page/main.js"
+#embed "page/main.js"
     , 0}},
     {"/problems.js", (const char[]){
-#embed "console/page/problems.js"
+#embed "page/problems.js"
     , 0}},
     {"/style.css", (const char[]){
-#embed "console/page/style.css"
+#embed "page/style.css"
     , 0}},
     {"/table.js", (const char[]){
-#embed "console/page/table.js"
+#embed "page/table.js"
     , 0}},
     {"/token.js", (const char[]){
-#embed "console/page/token.js"
+#embed "page/token.js"
     , 0}},
     {"/traffic.js", (const char[]){
-#embed "console/page/traffic.js"
+#embed "page/traffic.js"
     , 0}},
     {"/view_activity.js", (const char[]){
-#embed "console/page/view_activity.js"
+#embed "page/view_activity.js"
     , 0}},
     {"/view_audit.js", (const char[]){
-#embed "console/page/view_audit.js"
+#embed "page/view_audit.js"
     , 0}},
     {"/view_details.js", (const char[]){
-#embed "console/page/view_details.js"
+#embed "page/view_details.js"
     , 0}},
     {"/view_governance.js", (const char[]){
-#embed "console/page/view_governance.js"
+#embed "page/view_governance.js"
     , 0}},
     {"/view_keys.js", (const char[]){
-#embed "console/page/view_keys.js"
+#embed "page/view_keys.js"
     , 0}},
     {"/view_overview.js", (const char[]){
-#embed "console/page/view_overview.js"
+#embed "page/view_overview.js"
     , 0}},
 };
 /* clang-format on */

@@ -31,7 +31,7 @@ enum { GAP_ROW = 1, ELECTION_ROW = 3, ELECTION_ROWS_MAX = 4 };
 
 /* The console's style sheet, and its classes for the outcomes. */
 static const char style[] = {
-#embed "console/page/style.css" suffix(, 0)
+#embed "../../console/page/style.css" suffix(, 0)
 };
 static const char *const tones[] = {
     [DRILL_PASSED] = "good", [DRILL_FAILED] = "critical", [DRILL_SKIPPED] = "neutral"};

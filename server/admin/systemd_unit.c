@@ -33,7 +33,7 @@
 
 /* For machines on which the unit is not installed. */
 static const char shipped_unit[] = {
-#embed "contrib/systemd/keymootd.service.in" suffix(, 0)
+#embed "../../contrib/systemd/keymootd.service.in" suffix(, 0)
 };
 
 /* In descending order of precedence. */
