@@ -22,6 +22,8 @@ from fixture.environment import SOURCE, TIMEOUT_S, wait_until
 
 pytestmark = [pytest.mark.minutes, pytest.mark.history, pytest.mark.program("patch")]
 
+FIRST_RELEASE = "616fe6c376389d5e7c97df33738b0be8b03f193d"  # 0.1.0-rc1
+
 # The requests that use what next-level.patch adds.
 ADDITIONS = {
     "field": {"text": TEST_POLICY.encode(), "comment": "ticket 7"},
@@ -125,9 +127,9 @@ class AgentLoad:
 
 
 class Upgrade(unittest.TestCase):
-    def prepare(self, *patches):
-        """Builds both releases, and starts a cluster of the old one."""
-        self.old = release.build_last()
+    def prepare(self, *patches, commit=None):
+        """Builds both releases, and starts a cluster of the old one, by default the last."""
+        self.old = release.build_commit(commit or release.last_commit())
         self.old_level = release.feature_level(self.old.parent)
         self.new_level = release.feature_level(SOURCE) + 1
 
@@ -272,6 +274,13 @@ class Upgrade(unittest.TestCase):
 
     def test_up_and_back_and_up_again_without_a_failed_call(self):
         self.prepare()
+        self.go_up_and_back_and_up_again()
+
+    def test_the_same_from_the_first_release(self):
+        self.prepare(commit=FIRST_RELEASE)
+        self.go_up_and_back_and_up_again()
+
+    def go_up_and_back_and_up_again(self):
         self.start_loads()
 
         # Each release has to start from a snapshot that the other wrote.
