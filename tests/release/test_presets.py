@@ -16,7 +16,7 @@ from fixture.hsm_objects import adopt_new_key, remove_orphans
 pytestmark = [pytest.mark.minutes, pytest.mark.history]
 
 # Its nShield has a generic secret for a MAC key, and its NetHSM has long labels.
-COMMIT = "616fe6c376389d5e7c97df33738b0be8b03f193d"
+COMMIT = release.FIRST_COMMIT
 FAKE_HSM = "tests/support/fake_hsm/fake_hsm.la"
 NSHIELD = "env.CKNFAST_ASSUME_SINGLE_PROCESS = 0"
 OVERRIDE = "env.CKNFAST_OVERRIDE_SECURITY_ASSURANCES = tokenkeys"

@@ -22,8 +22,6 @@ from fixture.environment import SOURCE, TIMEOUT_S, wait_until
 
 pytestmark = [pytest.mark.minutes, pytest.mark.history, pytest.mark.program("patch")]
 
-FIRST_RELEASE = "616fe6c376389d5e7c97df33738b0be8b03f193d"  # 0.1.0-rc1
-
 # The requests that use what next-level.patch adds.
 ADDITIONS = {
     "field": {"text": TEST_POLICY.encode(), "comment": "ticket 7"},
@@ -277,7 +275,7 @@ class Upgrade(unittest.TestCase):
         self.go_up_and_back_and_up_again()
 
     def test_the_same_from_the_first_release(self):
-        self.prepare(commit=FIRST_RELEASE)
+        self.prepare(commit=release.FIRST_COMMIT)
         self.go_up_and_back_and_up_again()
 
     def go_up_and_back_and_up_again(self):
