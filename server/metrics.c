@@ -545,13 +545,19 @@ static enum km_http_status write_metrics_for(const struct km_metrics *metrics,
 
 static enum km_http_status write_metrics(void *arg, const struct km_http_caller *caller, FILE *out)
 {
-    if (caller->is_local)
-        return write_local_metrics(arg, out);
-    if (caller->identity)
-        return write_metrics_for(arg, caller->identity, out);
+    const struct km_metrics *metrics = arg;
 
-    fputs("this page requires the certificate of an auditor, an operator or an officer\n", out);
-    return KM_HTTP_FORBIDDEN;
+    if (!caller->is_local && !caller->identity) {
+        fputs("this page requires the certificate of an auditor, an operator or an officer\n", out);
+        return KM_HTTP_FORBIDDEN;
+    }
+
+    enum km_http_status status = caller->is_local
+                                     ? write_local_metrics(metrics, out)
+                                     : write_metrics_for(metrics, caller->identity, out);
+    if (status == KM_HTTP_OK)
+        km_service_note_scrape(metrics->service);
+    return status;
 }
 
 static enum km_http_status write_health(void *arg, const struct km_http_caller *caller, FILE *out)

@@ -389,6 +389,7 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
         .collect_metrics_arg = &server->metrics,
         .http_address = conf->http_address,
         .data_dir = conf->data_dir,
+        .conf_path = conf->path,
         .is_hsm_for_master_key = conf->hsm.is_master_key_only,
         .min_hsms = conf->hsm.min_hsms,
         .refuses_sharing = conf->hsm.has_min_hsms && !km_conf_hsm_replicates(&conf->hsm),

@@ -14,12 +14,14 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #define FILE_MAX (UINT64_C(1) << 20)
 
 struct backup_settings {
     const char *config;        /* or NULL */
+    const char *directory;     /* or NULL */
     char custodians[PATH_MAX]; /* separated by commas */
     unsigned long quorum;
     size_t n_custodians;
@@ -44,6 +46,8 @@ static void note_backup_item(struct backup_settings *settings, const char *name,
         settings->n_custodians += MAX(n_files, 1);
     } else if (strcmp(name, "CONFIG") == 0 && access(item, R_OK) == 0) {
         settings->config = item;
+    } else if (strcmp(name, "DIRECTORY") == 0) {
+        settings->directory = item;
     } else if (strcmp(name, "QUORUM") == 0) {
         settings->quorum = strtoul(item, NULL, 10);
     }
@@ -76,6 +80,15 @@ static void check_backup_setting(struct doctor *doctor, const char *conf, char *
     }
 }
 
+static bool shares_file_system(const char *path, const char *other)
+{
+    struct stat first;
+    struct stat second;
+
+    return path && other && stat(path, &first) == 0 && stat(other, &second) == 0 &&
+           first.st_dev == second.st_dev;
+}
+
 void doctor_check_backup_timer(struct doctor *doctor)
 {
     struct backup_settings settings = {0};
@@ -98,6 +111,14 @@ void doctor_check_backup_timer(struct doctor *doctor)
         doctor_add(doctor, DOCTOR_WARNING, "the backup timer will fail: %s", KM_ERROR_TEXT(&error));
         doctor_remedy(doctor, "follow docs/guides/replace-a-person.md, or for a new CA, "
                               "docs/guides/replace-the-ca.md");
+    }
+
+    if (doctor->is_production &&
+        (shares_file_system(settings.directory, doctor->views[DOCTOR_SERVER].data_dir) ||
+         shares_file_system(settings.directory, conf))) {
+        doctor_add(doctor, DOCTOR_WARNING, "the backups in %s would be lost with this machine",
+                   settings.directory);
+        doctor_remedy(doctor, "mount storage from another site there, and move them to it");
     }
 
     if (!settings.has_audit_setting) {

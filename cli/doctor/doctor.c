@@ -306,6 +306,11 @@ enum cli_exit cli_doctor(void)
 
     if (!has_views && access(KMIP_DIR "/" KMIP_CERTIFICATE_FILE, F_OK) == 0)
         return KM_LOG_FAILURE(CLI_CONF, "to check the KMIP gateway, " KMIP_DOCTOR_REMEDY, KMIP_DIR);
+    if (!has_views && access(doctor_path(&doctor, "spare.conf", (char[PATH_MAX]){}), F_OK) == 0)
+        return KM_LOG_FAILURE(CLI_CONF,
+                              "%s is that of a spare HSM, where no server runs" KM_REMEDY
+                              "check the spare with `keymoot backup verify`",
+                              doctor.dir);
     if (!has_views)
         return KM_LOG_FAILURE(CLI_CONF,
                               "%s has neither server.conf nor client.conf" KM_REMEDY

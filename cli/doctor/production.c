@@ -5,7 +5,11 @@
  */
 #include "cli/doctor/doctor.h"
 
+#include "common/object/keyset_list.h"
 #include "common/program/renewal/pem_file.h"
+
+#include <string.h>
+#include <unistd.h>
 
 #define POLICY_VOTES_MIN 2
 
@@ -30,6 +34,11 @@ static void check_server(struct doctor *doctor, const struct doctor_probe *probe
     if (probe->endpoint_reply && probe->endpoint_reply->metrics->http_address[0] == '\0') {
         doctor_add(doctor, DOCTOR_WARNING, "server %s has no monitoring port", name);
         doctor_remedy(doctor, "follow docs/guides/prometheus.md");
+    } else if (probe->endpoint_reply && !probe->endpoint_reply->metrics->is_scraped) {
+        doctor_add(doctor, DOCTOR_WARNING,
+                   "nothing has read the metrics of server %s for an hour, or since its start",
+                   name);
+        doctor_remedy(doctor, "follow docs/guides/prometheus.md, or see why Prometheus cannot");
     }
 }
 
@@ -42,8 +51,56 @@ static void check_this_machine(struct doctor *doctor)
         pki_key_needs_passphrase(doctor_path(doctor, "admin/pki/ca.key", path))) {
         doctor_add(doctor, DOCTOR_WARNING, "the CA's encrypted key %s is on this server", path);
         doctor_remedy(doctor,
-                      "copy %s/admin to offline storage, then shred pki/ and officer.* here",
+                      "copy %s/admin to offline storage; then unmount pki/ if it is a removable "
+                      "disk, or else shred it",
                       doctor->dir);
+    }
+}
+
+/* True if another check has reported this already. */
+static bool has_finding(const struct doctor *doctor, enum km_health_id id)
+{
+    for (size_t i = 0; i < json_array_size(doctor->findings); i++)
+        if (strcmp(km_json_text(json_array_get(doctor->findings, i), "topic"),
+                   km_health_rules[id].topic) == 0)
+            return true;
+
+    return false;
+}
+
+static bool has_backup_timer(const struct doctor *doctor)
+{
+    char path[PATH_MAX];
+
+    DOCTOR_EACH_PROBE (probe, doctor->reporter)
+        if (probe->endpoint_reply && probe->endpoint_reply->metrics->has_backup_conf &&
+            !doctor_is_former_member(doctor->reporter, probe))
+            return true;
+
+    return access(doctor_path(doctor, "backup.conf", path), F_OK) == 0;
+}
+
+static void check_cluster(struct doctor *doctor, const Kmw__ClusterStatusReply *status)
+{
+    if (status->policy_votes < POLICY_VOTES_MIN && !has_finding(doctor, KM_HEALTH_STARTER_POLICY)) {
+        doctor_add(doctor, DOCTOR_WARNING, "changing the policy takes fewer than %d votes",
+                   POLICY_VOTES_MIN);
+        doctor_remedy(doctor, "follow docs/guides/production-policy.md");
+    }
+
+    if (!has_backup_timer(doctor)) {
+        doctor_add(doctor, DOCTOR_WARNING, "no server that answers takes nightly backups");
+        doctor_remedy(doctor, "run `keymoot backup schedule` on one (docs/guides/back-up.md)");
+    }
+
+    if (status->backup_time_ms == 0) {
+        doctor_add(doctor, DOCTOR_WARNING, "the cluster has never been backed up");
+        doctor_remedy(doctor, "follow docs/guides/back-up.md");
+    }
+
+    if (status->lacks_spare_hsm && !has_finding(doctor, KM_HEALTH_SPARE_HSM)) {
+        doctor_add(doctor, DOCTOR_WARNING, "no spare HSM is known to have the current key set");
+        doctor_remedy(doctor, "take a backup that has an HSM key; then " KM_SPARE_REMEDY);
     }
 }
 
@@ -64,18 +121,10 @@ void doctor_check_production(struct doctor *doctor)
         if (doctor_status_of(probe) && !doctor_is_former_member(doctor->reporter, probe))
             check_server(doctor, probe);
 
-    if (doctor->report.status->policy_votes < POLICY_VOTES_MIN) {
-        doctor_add(doctor, DOCTOR_WARNING, "changing the policy takes fewer than %d votes",
-                   POLICY_VOTES_MIN);
-        doctor_remedy(doctor, "follow docs/guides/production-policy.md");
-    }
-
-    if (doctor->report.status->backup_time_ms == 0) {
-        doctor_add(doctor, DOCTOR_WARNING, "the cluster has never been backed up");
-        doctor_remedy(doctor, "follow docs/guides/back-up.md");
-    }
+    check_cluster(doctor, doctor->report.status);
 
     if (doctor->worst == DOCTOR_OK)
         doctor_add(doctor, DOCTOR_OK,
-                   "the servers that answer have HSMs, encrypted master keys and monitoring ports");
+                   "the servers that answer have HSMs, encrypted master keys and monitoring; "
+                   "the cluster has approvals and nightly backups");
 }

@@ -239,6 +239,7 @@ struct km_backup_status {
     uint64_t key_time_ms;
     uint64_t hsm_only_index;    /* of the first key that awaits the vendor's backup, or 0 */
     uint32_t set_without_spare; /* the key set that keeps `index` below `keyed_index`, or 0 */
+    bool lacks_spare;           /* for the current key set, even if no backup needs that yet */
 };
 
 /* Returns the status of the backups. Any thread. */

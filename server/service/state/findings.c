@@ -25,6 +25,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#define SCRAPE_VALID_MS (3600 * 1000)
 #define LABEL_SHOWN_MAX 64
 #define SURVEY_INLINE_MAX 64 /* certificates and tokens that a request examines itself */
 
@@ -362,6 +363,16 @@ static void check_policy(struct km_store *store, const struct km_policy *policy,
 void km_service_set_keys_near_retirement(struct km_service *service, uint64_t n)
 {
     service->n_keys_near_retirement = n;
+}
+
+void km_service_note_scrape(struct km_service *service)
+{
+    service->scraped_until_ms = km_now_ms() + SCRAPE_VALID_MS;
+}
+
+bool km_service_is_scraped(const struct km_service *service)
+{
+    return km_now_ms() < service->scraped_until_ms;
 }
 
 static void check_retirement(struct km_service *service, const struct km_findings *findings)

@@ -27,6 +27,12 @@ struct km_certificate_expiry km_service_key_certificates(struct km_service *serv
 /* Records how many keys the leader's check has counted for KM_HEALTH_RETIREMENT. */
 void km_service_set_keys_near_retirement(struct km_service *service, uint64_t n);
 
+/* Records that someone has read the metrics at the monitoring port. */
+void km_service_note_scrape(struct km_service *service);
+
+/* True if that was within the last hour. */
+bool km_service_is_scraped(const struct km_service *service);
+
 /* Records the validity of the server's certificate and of its CA. `tls` is borrowed for the call.
  */
 void km_service_set_certificates(struct km_service *service, const struct km_tls *tls);

@@ -36,6 +36,7 @@ struct km_service_conf {
     void *collect_metrics_arg;
     const char *http_address; /* as in server.conf; NULL: none */
     const char *data_dir;     /* has that port's certificate */
+    const char *conf_path;    /* of server.conf; may be NULL */
 
     bool is_hsm_for_master_key; /* [hsm] has mode = master-key, so there is no HSM back end */
 

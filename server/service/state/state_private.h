@@ -95,6 +95,7 @@ struct km_service {
     atomic_llong ca_end_s;
 
     atomic_ullong n_keys_near_retirement; /* 0 unless this server is the leader */
+    atomic_llong scraped_until_ms;        /* km_now_ms; see km_service_is_scraped */
 
     pthread_mutex_t policies_lock;
     struct km_policies *policies; /* see policy_cache.h; NULL until the first use */

@@ -243,6 +243,8 @@ struct km_backup_status km_store_backup_status(struct km_store *store)
         .key_time_ms = key_backup ? key_backup->time_ms : 0,
         .hsm_only_index = km_backup_first_hsm_only(store->state),
         .set_without_spare = find_set_without_spare(cluster, cluster->pending_backup),
+        .lacks_spare =
+            cluster->n_key_sets > 0 && !cluster->key_sets[cluster->n_key_sets - 1]->has_spare,
     };
 
     pthread_rwlock_unlock(&store->lock);

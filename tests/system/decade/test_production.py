@@ -28,6 +28,17 @@ JOIN_LOG = "/var/log/join.log"
 MOUNT_CA = "mkdir -p /mnt/ca/lost+found {0} && mount --bind /mnt/ca {0}"
 TAKE_CA_OFFLINE = f"cp -a {ADMIN} /mnt/second-disk && umount {ADMIN}/pki"
 
+MOVE_BACKUPS = f"cp -a {BACKUPS} /mnt/backups && mount --bind /mnt/backups {BACKUPS}"
+
+LEFT_AT_FIRST = [
+    "`keymoot policy init`",
+    "never been backed up",
+    "`keymoot backup schedule`",
+    "no spare HSM",
+    "nothing has read the metrics of server a",
+    "hsm.so-pin",
+]
+
 # Nobody types a passphrase for a timer.
 UNATTENDED = "env -u KEYMOOT_PASSPHRASE_FILE"
 
@@ -65,10 +76,12 @@ class Production(unittest.TestCase):
                 site.machines["mon"].shell("install -d -o prometheus /var/lib/prometheus")
                 continue
 
-            if step.command.startswith("keymoot policy init"):
-                self.check_that_the_doctor_lists_what_is_left()
+            if step.command.startswith("ssh mon keymoot enroll"):
+                self.check_that_the_doctor_lists("b", *LEFT_AT_FIRST)
 
             if step.command.startswith("keymoot doctor"):
+                self.check_that_the_doctor_lists("a", "would be lost with this machine", "unmount")
+                site.a.shell(MOVE_BACKUPS)
                 site.a.shell(TAKE_CA_OFFLINE)
                 for server in site.servers:
                     server.shell(f"mv hsm.so-pin /mnt/{server.name}.so-pin")
@@ -76,10 +89,10 @@ class Production(unittest.TestCase):
             for host in step.hosts:
                 self.check(host, step)
 
-    def check_that_the_doctor_lists_what_is_left(self):
-        report = self.site.machines["b"].follow(GUIDE, "keymoot doctor --production", check=False)
-        for text in "`keymoot policy init`", "never been backed up", "hsm.so-pin":
-            self.assertIn(text, report.stdout)
+    def check_that_the_doctor_lists(self, host, *texts):
+        report = self.site.machines[host].follow(GUIDE, "keymoot doctor --production", check=False)
+        for text in texts:
+            self.assertIn(text, " ".join(report.stdout.split()))
 
     def check_that_nothing_is_left(self):
         (doctor,) = (step for step in host_steps(GUIDE) if "keymoot doctor" in step.command)
@@ -156,6 +169,9 @@ class Production(unittest.TestCase):
         self.assertEqual(len(site.a.shell(f"ls {BACKUPS}/audit/*.jsonl.gz").split()), 2)
         self.check_that_prometheus_can_scrape_c()
         self.check_that_nothing_is_left()
+
+        site.a.shell("mv /etc/keymoot/backup.conf /mnt")
+        self.check_that_the_doctor_lists("c", "no server that answers takes nightly backups")
 
         # Without b, nginx depends on the new server.
         site.machines["b"].shell("systemctl stop keymootd")

@@ -24,6 +24,7 @@
 #include <raft.h>
 #include <string.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #define RELAYS_PER_S 30 /* for each identity */
 #define ENDORSEMENT_MARGIN_MS 50
@@ -243,6 +244,7 @@ static enum km_flow execute_status(struct km_call *call)
     out.backup_index = backups.index;
     out.backup_time_ms = backups.time_ms;
     out.keys_since_backup = backups.n_keys_missing;
+    out.lacks_spare_hsm = backups.lacks_spare;
 
     struct km_alert_totals alerts = km_store_alert_totals(service->store);
     out.open_alerts = alerts.open;
@@ -363,6 +365,17 @@ static enum km_flow execute_server_list(struct km_call *call)
 
 KM_DEFINE_OP(km_op_server_list, km_effects_of_operation, .execute = execute_server_list);
 
+/* The sandbox lets the server see that file, but not read it. */
+static bool has_backup_conf(const char *server_conf)
+{
+    const char *slash = strrchr(server_conf, '/');
+    char path[PATH_MAX];
+
+    snprintf(path, sizeof(path), "%.*sbackup.conf", slash ? (int)(slash - server_conf) + 1 : 0,
+             server_conf);
+    return access(path, F_OK) == 0;
+}
+
 /* No CA certifies the monitoring port, so Prometheus's machine gets its certificate here. */
 static enum km_flow describe_endpoint(struct km_call *call)
 {
@@ -371,9 +384,11 @@ static enum km_flow describe_endpoint(struct km_call *call)
     ProtobufCBinaryData *certificate = &out.http_certificate;
     char path[PATH_MAX];
 
+    out.has_backup_conf = conf->conf_path && has_backup_conf(conf->conf_path);
     if (!conf->http_address)
         return km_call_reply(call, &out.base);
 
+    out.is_scraped = km_service_is_scraped(call->service);
     out.http_address = (char *)conf->http_address;
     snprintf(path, sizeof(path), "%s/metrics.crt", conf->data_dir);
     if (km_file_read(path, HTTP_CERTIFICATE_MAX, &certificate->data, &certificate->len, NULL) ==
