@@ -379,7 +379,11 @@ static enum cli_exit sponsor(const struct invite *job, const char *config)
     fflush(stdout);
     if (dup2(STDERR_FILENO, STDOUT_FILENO) < 0)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot close standard output");
-    return cli_run_admin(arguments);
+
+    enum cli_exit code = cli_run_admin(arguments);
+    if (code != CLI_OK && job->draft.messages != stdout)
+        km_print(stderr, "If `cluster join` is still waiting, end it with Ctrl-C first.\n");
+    return code;
 }
 
 static enum cli_exit invite(struct invite *job)

@@ -155,8 +155,8 @@ static int init(struct work *w)
              w->conf.hsm.conf.quirks.mode == KM_HSM_NATIVE
                  ? "Native mode: the other HSMs receive the key set by cloning. Check this with "
                    "`keymoot hsm status`."
-                 : "No other HSM has this key set yet. Run `keymoot hsm join` on each other server "
-                   "with an HSM.");
+                 : "No other HSM has this key set yet. A new server gets it with `keymoot cluster "
+                   "invite --sponsor`, and a member with `keymoot hsm join`.");
     return EXIT_SUCCESS;
 }
 
@@ -351,40 +351,78 @@ static int deliver_grant(struct work *w, const char *server, ProtobufCBinaryData
     return EXIT_SUCCESS;
 }
 
-static int sponsor(struct work *w)
+/* With --for, this first fetches the request that is waiting now. */
+static int read_request(struct work *w, struct km_hsm_request_info *ret)
 {
     const char *requester = w->options->requester;
-    struct km_hsm_request_info info;
     struct km_hsm_attestation *attestation = w->options->attestation ? &w->files.attestation : NULL;
+
+    if (requester) {
+        free(KM_TAKE(w->files.in.data));
+        if (km_relay_await_request(&w->conf, requester, &w->files.in, &w->error))
+            return failed_with(&w->error);
+        read_cluster(w); /* a server may have been removed during the wait */
+    }
+
+    if (km_hsm_request_read(&w->conf.hsm.conf, &w->credentials, &w->files.in, attestation, ret,
+                            &w->error))
+        return failed("%s: %s", requester ? requester : w->options->in, KM_ERROR_TEXT(&w->error));
+    if (requester && strcmp(requester, ret->server) != 0)
+        return failed("the request was signed by %s, and not by %s" KM_REMEDY
+                      "it may have been replaced, so find the cause before you continue",
+                      ret->server, requester);
+    if (!w->is_online && has_served(w) && !w->options->allows_offline)
+        return failed("cannot ask the cluster whether server %s was removed" KM_REMEDY
+                      "start server %s, or make sure of that yourself and add --allow-offline",
+                      ret->server, w->conf.name);
+    return EXIT_SUCCESS;
+}
+
+/* A person at a terminal can try again. Any other mismatch is left for km_hsm_sponsor to refuse. */
+static int confirm_request(struct work *w, struct km_hsm_request_info *info,
+                           struct confirmation *ret)
+{
+    const char *n_groups = w->options->requester ? "twelve" : "eight";
+
+    for (;;) {
+        bool is_valid = read_fingerprint(w, info->server, ret);
+        bool may_retry =
+            !w->options->fingerprint && isatty(STDIN_FILENO) && !feof(stdin) && !ferror(stdin);
+
+        if (!is_valid && !may_retry)
+            return failed("invalid fingerprint: expected %s groups of five digits", n_groups);
+
+        /* The first request may have been that of an interrupted attempt. */
+        if (is_valid && w->options->requester && read_request(w, info) != EXIT_SUCCESS)
+            return EXIT_FAILURE;
+        if (is_valid && (!may_retry || strcmp(ret->fingerprint, info->fingerprint) == 0))
+            return EXIT_SUCCESS;
+
+        km_print(stdout,
+                 "These are not the %s groups of the request's fingerprint. If you made no "
+                 "mistake, the request may have been replaced: press Ctrl-C, and find the cause.\n",
+                 n_groups);
+    }
+}
+
+static int sponsor(struct work *w)
+{
+    struct km_hsm_request_info info;
     struct confirmation typed;
     ProtobufCBinaryData grant = {0, NULL};
     struct km_keyset_list held;
 
     if (!check_hsm(w, &held))
         return failed_with(&w->error);
-    if (requester && km_relay_await_request(&w->conf, requester, &w->files.in, &w->error))
-        return failed_with(&w->error);
-    if (requester) /* a server may have been removed during the wait */
-        read_cluster(w);
+    if (read_request(w, &info) != EXIT_SUCCESS)
+        return EXIT_FAILURE;
 
-    if (km_hsm_request_read(&w->conf.hsm.conf, &w->credentials, &w->files.in, attestation, &info,
-                            &w->error))
-        return failed("%s: %s", requester ? requester : w->options->in, KM_ERROR_TEXT(&w->error));
-    if (requester && strcmp(requester, info.server) != 0)
-        return failed("the request was signed by %s, and not by %s" KM_REMEDY
-                      "it may have been replaced, so find the cause before you continue",
-                      info.server, requester);
-    if (!w->is_online && has_served(w) && !w->options->allows_offline)
-        return failed("cannot ask the cluster whether server %s was removed" KM_REMEDY
-                      "start server %s, or make sure of that yourself and add --allow-offline",
-                      info.server, w->conf.name);
     if (!w->is_online)
         km_print(stdout, "The cluster was not asked whether server %s was removed.\n", info.server);
-    if (attestation)
+    if (w->options->attestation)
         printf("The transport key is attested by %s.\n", info.issuer);
-    if (!read_fingerprint(w, info.server, &typed))
-        return failed("invalid fingerprint: expected %s groups of five digits",
-                      requester ? "twelve" : "eight");
+    if (confirm_request(w, &info, &typed) != EXIT_SUCCESS)
+        return EXIT_FAILURE;
     if (km_hsm_sponsor(&w->conf.hsm.conf, &w->credentials, &w->files.in, typed.fingerprint,
                        so_pin(w), &grant, &w->error))
         return failed_with(&w->error);

@@ -15,13 +15,14 @@
 
 #include <openssl/hmac.h>
 #include <openssl/rand.h>
+#include <poll.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
 #define TAG_LEN KM_SHA256_LEN
 #define REQUEST_MS 3000
-#define POLL_US 250000
+#define POLL_MS 250
 #define OUTAGE_MS 15000 /* without an answer from any server */
 #define AWAIT_GRANT_MS (10 * 60 * 1000)
 #define AWAIT_REQUEST_MS (2 * 60 * 1000)
@@ -73,7 +74,7 @@ static enum km_err poll_servers(const struct km_server_conf *conf, Kmw__HsmRelay
     int64_t answered_ms = km_boot_ms();
 
     km_error_set(error, "none answers");
-    for (; km_boot_ms() < end_ms; usleep(POLL_US)) {
+    while (km_boot_ms() < end_ms) {
         for (size_t i = 0; i <= conf->n_members; i++) {
             KM_CLEANUP(km_message_freep) Kmw__Reply *reply = ask(conf, i, body, error);
             if (!reply)
@@ -92,6 +93,11 @@ static enum km_err poll_servers(const struct km_server_conf *conf, Kmw__HsmRelay
                                    "no server in %s relays the ceremony: %s" KM_REMEDY
                                    "use files instead; see `keymoot hsm join --help`",
                                    conf->path, error->cause);
+
+        /* ssh leaves its command running after Ctrl-C, and that would keep server.conf locked. */
+        struct pollfd output = {.fd = STDOUT_FILENO};
+        if (poll(&output, 1, POLL_MS) > 0)
+            return km_fail(error, KM_ERR_CLOSED, "the command's output was closed");
     }
 
     return KM_ERR_TIMEOUT;

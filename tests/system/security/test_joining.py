@@ -2,6 +2,7 @@
 """How a new server gets the master key and the key set, and who cannot get them."""
 
 import os
+import pty
 import re
 import shlex
 import shutil
@@ -193,6 +194,40 @@ class KeySet(BootstrapTest):
         (key_set,) = re.findall(r"hsm confirm-spare (\w+)", output)
         output = succeeded(self.administer("operator", "hsm", "confirm-spare", key_set)).stdout
         self.assertRegex(output, "backed up: +yes")
+
+    def test_a_sponsor_at_a_terminal_outlasts_a_typing_error_and_an_interrupted_join(self):
+        def start_join():
+            command = [BUILD / "keymoot", "hsm", "join", "--wait", "--server-config", b.config]
+            join = self.enterContext(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
+            self.addCleanup(join.kill)
+            return join, next(filter(None, map(keyset.RELAYED_FINGERPRINT.search, join.stdout)))[0]
+
+        def await_line(text):
+            self.assertTrue(any(text in line for line in sponsor.stdout), text)
+
+        a, b = self.a, self.b
+        self.create(*self.new_hsm(a), "--hsm-init", "--protection", "none")
+        self.join(b, self.invite(b), *self.new_hsm(b), "--protection", "none")
+        keyboard, terminal = (self.enterContext(open(fd, "wb", 0)) for fd in pty.openpty())
+
+        first, _ = start_join()
+        command = [BUILD / "keymoot", "hsm", "sponsor", "--for", "b", "--server-config", a.config]
+        streams = {"stdin": terminal, "stdout": subprocess.PIPE, "text": True}
+        sponsor = self.enterContext(subprocess.Popen([*command, *keyset.so_pin(a)], **streams))
+        self.addCleanup(sponsor.kill)
+        await_line("requests the cluster's key sets")
+
+        # As when ssh is interrupted, which sends its command no signal.
+        first.stdout.close()
+        self.assertNotEqual(first.wait(TIMEOUT_S), 0)
+        second, shown = start_join()
+
+        for typed in "12345", "99999" + shown[5:]:
+            keyboard.write(f"{typed}\n".encode())
+            await_line("are not the twelve groups")
+
+        keyboard.write(f"{shown}\n".encode())
+        self.assertEqual((sponsor.wait(TIMEOUT_S), second.wait(TIMEOUT_S)), (0, 0))
 
     def test_a_sponsor_answers_only_the_request_whose_fingerprint_is_typed(self):
         a, b = self.a, self.b
