@@ -157,7 +157,7 @@ static bool has_requested_options(const struct invite_options *opt, const Kmw__I
            km_bytes_equal(file->pin, km_bytes(pin.data, pin.len));
 }
 
-/* Returns "invited" if the invitation is open, "active" if it has enrolled a key, or else NULL. */
+/* Returns the invitation's state as `identity list` shows it, or "" if the cluster has another. */
 static const char *fetch_state(const struct km_identity *holder)
 {
     Kmw__IdentityList body = KMW__IDENTITY_LIST__INIT;
@@ -168,20 +168,20 @@ static const char *fetch_state(const struct km_identity *holder)
     for (size_t i = 0; i < list->n_entries; i++) {
         const Kmw__IdentityInfo *entry = list->entries[i];
 
-        if (km_bytes_equal(entry->invitation, km_bytes(holder->tls_key, KM_TLS_KEY_LEN)) &&
-            (strcmp(entry->state, "invited") == 0 || strcmp(entry->state, "active") == 0))
+        if (km_bytes_equal(entry->invitation, km_bytes(holder->tls_key, KM_TLS_KEY_LEN)))
             return entry->state;
     }
 
-    return NULL;
+    return "";
 }
 
-/* Reports and returns true if the output file has the requested invitation already. */
-static bool accept_existing(const struct invite_options *opt, const char *name)
+/* Reports and returns true if the output file has the requested invitation already. If that has
+ * expired, sets opt->is_forced instead. */
+static bool accept_existing(struct invite_options *opt, const char *name)
 {
     char usual[FILE_NAME_SIZE];
     const char *path = opt->out ? opt->out : usual;
-    const char *state = NULL;
+    const char *state = "";
     Kmw__InvitationFile *file = NULL;
     struct km_identity holder;
 
@@ -193,11 +193,15 @@ static bool accept_existing(const struct invite_options *opt, const char *name)
 
     /* Ignore a file that another user could have given other servers and another CA. */
     if (cli_is_own_file(path) && invitation_peek(path, &file, &holder) &&
-        strcmp(holder.who, opt->who) == 0 && has_requested_options(opt, file))
+        strcmp(holder.who, opt->who) == 0)
         state = fetch_state(&holder);
 
+    bool is_requested = (strcmp(state, "invited") == 0 || strcmp(state, "active") == 0) &&
+                        has_requested_options(opt, file);
+
     km_invitation_free(file);
-    if (!state)
+    opt->is_forced = strcmp(state, "expired") == 0;
+    if (!is_requested)
         return false;
 
     km_result_set("file=%s changed=%d", path, false);
@@ -263,14 +267,14 @@ static enum cli_exit admit(const struct invite_options *opt, struct admission *a
     return identity_admit(admission);
 }
 
-static enum cli_exit invite(struct invite_options *opt, const char *name)
+static enum cli_exit invite(struct invite_options opt, const char *name)
 {
-    km_result_set("identity=%s", opt->who);
-    if (accept_existing(opt, name))
+    km_result_set("identity=%s", opt.who);
+    if (accept_existing(&opt, name))
         return CLI_OK;
 
-    km_result_set("valid_ms=%u", opt->valid_ms);
-    return run(opt, name);
+    km_result_set("valid_ms=%u", opt.valid_ms);
+    return run(&opt, name);
 }
 
 static enum cli_exit check_people(const struct invite_options *opt,
@@ -300,7 +304,6 @@ static enum cli_exit check_people(const struct invite_options *opt,
     return CLI_OK;
 }
 
-/* Continues while approvals are pending, so that the officers can vote on all of them at once. */
 /* Invites opt->who, whose file is named after the role too if another of `names` has the same name.
  */
 static enum cli_exit invite_person(struct invite_options *opt, const struct km_option_list *names)
@@ -313,9 +316,10 @@ static enum cli_exit invite_person(struct invite_options *opt, const struct km_o
         n_namesakes += strcmp(strchr(names->items[i], '/'), slash) == 0;
 
     snprintf(with_role, sizeof(with_role), "%.*s-%s", (int)(slash - opt->who), opt->who, slash + 1);
-    return invite(opt, n_namesakes > 1 ? with_role : slash + 1);
+    return invite(*opt, n_namesakes > 1 ? with_role : slash + 1);
 }
 
+/* Continues while approvals are pending, so that the officers can vote on all of them at once. */
 static enum cli_exit invite_people(struct invite_options *opt, const struct km_option_list *names)
 {
     enum cli_exit result = CLI_OK;
@@ -419,5 +423,5 @@ enum cli_exit cli_identity_invite(void)
                               "another user could replace the PIN files in this directory" KM_REMEDY
                               "change to one of your own");
 
-    return invite(&opt, identity.name);
+    return invite(opt, identity.name);
 }

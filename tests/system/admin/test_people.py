@@ -149,6 +149,20 @@ class People(BootstrapTest):
         self.output("dora", "keymoot policy init >policy.yaml")
         self.assertIn("already in force", self.output("dora", "keymoot policy apply policy.yaml"))
 
+    def test_a_repeated_command_replaces_only_the_invitations_that_have_expired(self):
+        def state_of_ben():
+            listed = self.output("a", "keymoot identity list officer/ben --context prod-officer")
+            return re.search("invited|expired", listed)[0]
+
+        self.add("officer/ana")
+        invite = "keymoot identity invite --context prod-officer"
+        self.output("a", f"{invite} officer/ben --valid 1s")
+        wait_until(lambda: state_of_ben() == "expired", "the invitation has expired")
+
+        output = self.output("a", f"{invite} officer/ben officer/ana")
+        self.assertIn("ana.invitation invites officer/ana already, and has been used", output)
+        self.output("ben", "keymoot enroll ../home-a/ben.invitation")
+
     def test_a_person_enrolls_once_and_the_key_has_a_passphrase(self):
         self.follow_guide("guides/add-a-person.md")
         self.refusal("dora", "keymoot status", "check its passphrase", TYPED="another passphrase")
