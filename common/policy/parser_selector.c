@@ -7,6 +7,7 @@
 
 #include "common/policy/action.h"
 #include "common/policy/syntax.h"
+#include "common/util/array.h"
 
 #include <string.h>
 
@@ -117,22 +118,23 @@ bool km_read_groups(struct km_parser *parser, const struct km_node *node, void *
 
 /* --- actions --- */
 
-static bool add_action(struct km_parser *parser, const struct km_node *node, void *ret)
-{
-    static const char *const words[] = {
+static const char *const action_words[] = {
 #define KM_ACTION(id, name) name,
 #include "common/policy/actions.def"
 #undef KM_ACTION
-        "use", "all", NULL};
+    "use", "all", NULL};
+
+static bool add_action(struct km_parser *parser, const struct km_node *node, void *ret)
+{
     uint64_t *actions = ret;
     unsigned index = 0;
 
-    if (!km_read_word(parser, node, words, &index))
+    if (!km_read_word(parser, node, action_words, &index))
         return false;
 
     if (index < KM_N_ACTIONS)
         *actions |= KM_ACTION_BIT(index);
-    else if (strcmp(words[index], "use") == 0)
+    else if (strcmp(action_words[index], "use") == 0)
         *actions |= KM_ACTIONS_USE;
     else
         *actions |= KM_ACTIONS_ALL;
@@ -160,24 +162,28 @@ static const struct job {
      BIT(SIGN) | BIT(IMPORT) | BIT(MODIFY) | BIT(ROTATE) | BIT(REVOKE) | BIT(DESTROY)},
     {"read-secrets", BIT(EXPORT)},
     {"write-secrets", BIT(CREATE) | BIT(MODIFY) | BIT(ROTATE) | BIT(DESTROY)},
-    {0},
 };
 
 /* `relay` gives the rights of other identities, and so would bypass the caller's forbid rules. */
 static bool add_allowed_action(struct km_parser *parser, const struct km_node *node, void *ret)
 {
+    const size_t first_job = KM_COUNT(action_words) - 1;
+    const char *words[KM_COUNT(action_words) + KM_COUNT(jobs)] = {};
     uint64_t actions = 0;
+    unsigned index = 0;
 
-    for (const struct job *job = jobs; job->name; job++) {
-        if (strcmp(node->text, job->name) == 0) {
-            km_parser_need_level(parser, node, JOBS_LEVEL);
-            *(uint64_t *)ret |= job->actions;
-            return true;
-        }
-    }
-
-    if (!add_action(parser, node, &actions))
+    memcpy(words, action_words, sizeof(action_words));
+    for (size_t i = 0; i < KM_COUNT(jobs); i++)
+        words[first_job + i] = jobs[i].name;
+    if (!km_read_word(parser, node, words, &index))
         return false;
+
+    if (index >= first_job) {
+        km_parser_need_level(parser, node, JOBS_LEVEL);
+        actions = jobs[index - first_job].actions;
+    } else if (!add_action(parser, node, &actions)) {
+        return false;
+    }
 
     *(uint64_t *)ret |= actions == KM_ACTIONS_ALL ? KM_ACTIONS_ALLOWED_BY_ALL : actions;
     return true;

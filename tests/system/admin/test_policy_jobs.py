@@ -90,3 +90,7 @@ class Jobs(ClusterTest):
         path.write_text(RULES.replace("allow: manage-keys", "forbid: manage-keys"))
         process = subprocess.run([BUILD / "keymoot", "policy", "check", path], capture_output=True)
         self.assertIn(b'found "manage-keys"', process.stderr)
+
+        path.write_text(RULES.replace("allow: manage-keys", "allow: manage-key"))
+        process = subprocess.run([BUILD / "keymoot", "policy", "check", path], capture_output=True)
+        self.assertIn(b"manage-keys, renew-certificates", process.stderr)
