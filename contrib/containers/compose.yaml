@@ -19,8 +19,9 @@ x-server: &server
     - sh
     - -ec
     - >-
+      trap 'exit 143' TERM;
       keymoot-prepare label;
-      keymoot-prepare configure;
+      keymoot-prepare configure & wait $$!;
       exec keymootd --config /run/keymoot/server.conf
   depends_on:
     setup: {condition: service_completed_successfully}

@@ -5,7 +5,7 @@
 image: ""
 imagePullSecrets: []
 
-# These three are used when the cluster is founded. Later changes have no effect.
+# Do not change these three after the first install. There are always three servers.
 cluster: prod
 clusterDomain: cluster.local
 # What fails as a whole: zone, or node if the nodes have no zones. Each server needs its own.
@@ -39,7 +39,7 @@ hsm:
 
 # The CronJob is suspended until `claim` is set.
 backup:
-  # A PersistentVolumeClaim of yours, which gets the backups.
+  # A PersistentVolumeClaim of yours, which gets the backups and the audit log.
   claim: ""
   # The custodians' certificates by name, and how many custodians can open a backup.
   custodians: {}

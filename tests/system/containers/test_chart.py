@@ -6,6 +6,7 @@ A cluster takes minutes to start, so one test has most steps.
 
 import base64
 import contextlib
+import gzip
 import json
 import os
 import re
@@ -251,6 +252,8 @@ class Chart(ContainerTest):
         self.log_of_backup = self.follow("back-up.sh")
         self.assertRegex(self.log_of_backup, r"backed up: +yes\n$")
         shutil.copy(*backups.glob("*.kmb"), self.directory / "monday.kmb")
+        (export,) = backups.glob("audit/*.jsonl.gz")
+        self.assertIn(b'"identity.invite"', gzip.decompress(export.read_bytes()))
 
     def upgrade(self):
         self.follow("upgrade.sh")
@@ -312,11 +315,34 @@ class Chart(ContainerTest):
         self.variables["fingerprint"] = re.search(r"fingerprint: +(\w+)", self.log_of_backup)[1]
         for name in "alice", "bob":
             self.shell(f"keymoot backup share monday.kmb --key-file pki/{name}.key >>shares")
-        self.follow("restore.sh", REFERENCE)
 
+        # The master key has been rotated since the backup.
+        restore = snippet("restore.sh", REFERENCE)
+        self.assertIn("for another master key", self.shell(f"set +e; {restore}\ntrue"))
+        self.follow("master-key.sh", REFERENCE)
+        again = restore[restore.rindex("kubectl") :]
+        wait_until(lambda: "of 1" in self.shell(f"set +e; {again}\ntrue"), "it is restored")
+        self.review_and_replace()
+
+    def review_and_replace(self):
         self.await_log("keymoot-0 -c server", "listens at")
         self.follow("review.sh", REFERENCE)
         self.replace()
+
+    def lose_two_volumes_and_recover(self):
+        for name in SERVERS[1:]:
+            self.discard_volume(name)
+        self.follow("recover.sh", REFERENCE)
+        self.review_and_replace()
+
+    def check_that_another_namespace_refuses_the_secrets(self):
+        self.shell("kubectl create ns drill; kubectl -n drill create -f keymoot-secrets.json")
+        self.shell(snippet("install.sh", GUIDE).replace("-n keymoot", "-n drill").replace("--wait", ""))
+        self.shell(snippet("replace.sh", GUIDE).replace("-n keymoot", "-n drill"))
+
+        for source in "job/replace", "deploy/keymoot-admin -c home":
+            self.await_log(f"-n drill {source}", "servers elsewhere")
+        self.shell("helm uninstall keymoot -n drill --wait --cascade foreground")
 
     def enroll(self):
         self.shell(snippet("enroll.sh", GUIDE).replace("--dir /etc/keymoot", "--dir web"))
@@ -349,13 +375,19 @@ class Chart(ContainerTest):
         self.reinstall()
         site.await_answer()
 
-    def test_a_backup_is_restored_after_the_loss_of_all_volumes(self):
+    def test_the_keys_outlast_the_loss_of_two_volumes_and_then_of_all(self):
         self.start_kubernetes()
         self.follow("install.sh")
         self.enroll()
         self.shell(f"keymoot key create data --algorithm aes-256 {LOGIN}")
         self.shell(f"echo some text | keymoot encrypt --key data {LOGIN} >encrypted")
+
+        self.lose_two_volumes_and_recover()
+        self.check_voters(self.status(), {"keymoot-0": 1, "keymoot-1": 4, "keymoot-2": 5})
         self.back_up()
+        self.assertIn("Invited officer/chi", self.follow("unpack.sh", REFERENCE))
+        self.check_that_another_namespace_refuses_the_secrets()
+        self.rotate_master_key()
 
         self.lose_all_volumes_and_restore()
         self.check_voters(self.status(), {"keymoot-0": 1, "keymoot-1": 4, "keymoot-2": 5})

@@ -2,15 +2,17 @@
 """The Compose file as its guide describes it, with Docker Compose and Podman's service."""
 
 import json
+import re
 import subprocess
 
 import pytest
 
 from fixture import conda
+from fixture.backup import printed_shares
 from fixture.container import build_archive, without_cgroups
 from fixture.environment import TIMEOUT_S, wait_until
 from fixture.network import Network
-from .guide_case import ContainerTest
+from .guide_case import REFERENCE, ContainerTest
 
 pytestmark = [
     pytest.mark.conda,
@@ -66,6 +68,17 @@ keymoot key create data --algorithm aes-256 --config web/client.conf --pin-file 
 """
 
 
+BACK_UP = (
+    "keymoot backup create --out /out/monday.kmb --quorum 1 --shares 1 "
+    "--master-key /etc/keymoot/master-key/master.key"
+)
+
+REMOVE_ALL_BUT_THE_CA = """
+podman --url $DOCKER_HOST volume ls --quiet | grep -vx keymoot_ca |
+    xargs podman --url $DOCKER_HOST volume rm
+"""
+
+
 class Compose(ContainerTest):
     def setUp(self):
         super().setUp()
@@ -110,6 +123,26 @@ class Compose(ContainerTest):
 
     def check_ids(self, **ids):
         self.check_voters(json.loads(self.admin("keymoot cluster status --json 2>/dev/null")), ids)
+
+    def test_a_backup_and_the_cas_key_are_enough_for_a_restore(self):
+        self.variables["COMPOSE_FILE"] = str(self.directory / "contrib/containers/compose.yaml")
+        self.follow("up.sh")
+        self.admin(ENROLL)
+
+        (self.directory / "out").mkdir()
+        (self.directory / "out").chmod(0o777)
+        report = self.compose(f"run --rm -T --volume {self.directory}/out:/out admin {BACK_UP}")
+        self.variables["fingerprint"] = re.search(r"fingerprint: +(\w+)", report)[1]
+        self.shell("cp -p out/monday.kmb .")
+        (self.directory / "shares").write_text(printed_shares(report))
+
+        self.compose("down")
+        self.shell(REMOVE_ALL_BUT_THE_CA)
+        self.assertIn("keys of an earlier cluster", self.compose("run --rm setup || true"))
+
+        self.follow("compose-restore.sh", REFERENCE)
+        self.check_ids(a=1, b=4, c=5)
+        self.assertIn("web", self.admin("keymoot token list"))
 
     def test_the_servers_start_twice_and_one_is_replaced(self):
         self.follow("up.sh")

@@ -11,6 +11,10 @@ app.kubernetes.io/component: {{ last . }}
 {{ .Release.Name }}-0 {{ .Release.Name }}-1 {{ .Release.Name }}-2
 {{- end }}
 
+{{- define "keymoot.domain" -}}
+.{{ .Release.Name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
 {{- define "keymoot.replace" -}}
 kubectl -n {{ .Release.Namespace }} create job --from=cronjob/{{ .Release.Name }}-replace
 {{- end }}
@@ -83,8 +87,7 @@ spec:
         - {name: RELEASE, value: {{ quote $root.Release.Name }}}
         - {name: CLUSTER, value: {{ quote $root.Values.cluster }}}
         - {name: SERVERS, value: {{ include "keymoot.servers" $root }}}
-        - name: DOMAIN
-          value: .{{ $root.Release.Name }}.{{ $root.Release.Namespace }}.svc.{{ $root.Values.clusterDomain }}
+        - {name: DOMAIN, value: {{ include "keymoot.domain" $root }}}
       volumeMounts:
         - {name: state, mountPath: /etc/keymoot}
         - {name: tmp, mountPath: /tmp}

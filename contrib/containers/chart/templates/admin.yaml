@@ -16,12 +16,20 @@ spec:
       {{- include "keymoot.pod" . | nindent 6 }}
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 1
-      # Commands that write PINs need a directory of their own user.
+      # Commands that write PINs need a directory of their own user. With the Secret of another
+      # namespace, they would act on that one's servers.
       initContainers:
         - name: home
           {{- include "keymoot.container" . | nindent 10 }}
-          command: [mkdir, -pm, "700", /tmp/admin]
+          command:
+            - sh
+            - -ec
+            - >-
+              grep -qF {{ include "keymoot.domain" . }}: /etc/keymoot/admin/operator.conf ||
+              { echo "the Secret {{ .Release.Name }}-admin is that of servers elsewhere"; exit 1; };
+              mkdir -pm 700 /tmp/admin
           volumeMounts:
+            - {name: admin, mountPath: /etc/keymoot/admin, readOnly: true}
             - {name: tmp, mountPath: /tmp}
       containers:
         - name: admin

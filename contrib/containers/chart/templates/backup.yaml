@@ -44,6 +44,7 @@ spec:
               env:
                 - {name: KEYMOOT, value: keymoot}
                 - {name: CONFIG, value: /etc/keymoot/admin/operator.conf}
+                - {name: AUDIT_CONFIG, value: /etc/keymoot/admin/auditor.conf}
                 - {name: MASTER_KEY, value: /etc/keymoot/master-key/master.key}
                 - {name: CUSTODIANS, value: /etc/keymoot/custodians/*.crt}
                 - {name: QUORUM, value: {{ quote $backup.quorum }}}
@@ -53,7 +54,7 @@ spec:
                 - {name: backups, mountPath: /var/backups/keymoot}
                 - {name: custodians, mountPath: /etc/keymoot/custodians, readOnly: true}
                 - {name: master-key, mountPath: /etc/keymoot/master-key, readOnly: true}
-                - {name: operator, mountPath: /etc/keymoot/admin, readOnly: true}
+                - {name: admin, mountPath: /etc/keymoot/admin, readOnly: true}
           volumes:
             - name: backups
               persistentVolumeClaim: {claimName: {{ $backup.claim | default "backup.claim-is-not-set" }}}
@@ -61,11 +62,14 @@ spec:
               configMap: {name: {{ .Release.Name }}-custodians}
             - name: master-key
               secret: {secretName: {{ .Release.Name }}-master-key, defaultMode: 0440}
-            - name: operator
+            - name: admin
               secret:
                 secretName: {{ .Release.Name }}-admin
                 defaultMode: 0440
                 items:
-                  {{- range list "ca.crt" "operator.conf" "operator.crt" "operator.key" }}
-                  - {key: {{ . }}, path: {{ . }}}
+                  - {key: ca.crt, path: ca.crt}
+                  {{- range $role := list "operator" "auditor" }}
+                  {{- range list "conf" "crt" "key" }}
+                  - {key: {{ $role }}.{{ . }}, path: {{ $role }}.{{ . }}}
+                  {{- end }}
                   {{- end }}

@@ -53,12 +53,13 @@ metadata:
   labels: {{- $labels | nindent 4 }}
 spec:
   template: {{- $pod | nindent 4 }}
+{{- range list "replace" "restore" }}
 ---
-# This never runs by itself. It is the template for: {{ include "keymoot.replace" . }} NAME
+# This never runs by itself. It is the template for `kubectl create job --from`.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: {{ .Release.Name }}-replace
+  name: {{ $.Release.Name }}-{{ . }}
   labels: {{- $labels | nindent 4 }}
 spec:
   suspend: true
@@ -69,4 +70,5 @@ spec:
       activeDeadlineSeconds: 3600
       backoffLimit: 2
       ttlSecondsAfterFinished: 3600
-      template: {{- include "keymoot.setup" (list . "replace") | nindent 8 }}
+      template: {{- include "keymoot.setup" (list $ .) | nindent 8 }}
+{{- end }}
