@@ -112,7 +112,7 @@ class Presets(ClusterTest):
 
     def test_every_preset_is_tested(self):
         source = release.build_commit(COMMIT, FAKE_HSM).parent
-        table = (source / "common/config/hsm_presets.def").read_text()
+        table = (source / "server/backend/hsm_presets.def").read_text()
         self.assertLessEqual(set(re.findall(r'(?m)^KM_HSM_PRESET\("(\w+)"', table)), set(CASES))
 
 
