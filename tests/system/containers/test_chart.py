@@ -342,7 +342,7 @@ class Chart(ContainerTest):
 
         for source in "job/replace", "deploy/keymoot-admin -c home":
             self.await_log(f"-n drill {source}", "servers elsewhere")
-        self.shell("helm uninstall keymoot -n drill --wait --cascade foreground")
+        self.shell("kubectl delete namespace drill")
 
     def enroll(self):
         self.shell(snippet("enroll.sh", GUIDE).replace("--dir /etc/keymoot", "--dir web"))
