@@ -279,7 +279,11 @@ class Chart(ContainerTest):
     def reinstall(self):
         """Without its Secrets, the cluster waits for them. With them, it continues."""
         secrets = self.secrets()
-        self.shell("helm uninstall keymoot -n keymoot --wait --cascade foreground")
+
+        # Helm's own --wait sometimes fails at once, while the StatefulSet is being deleted.
+        self.shell("helm uninstall keymoot -n keymoot")
+        pods = "kubectl -n keymoot get pods -l app.kubernetes.io/instance=keymoot -o name"
+        wait_until(lambda: not self.shell(pods), "the pods are gone", START_TIMEOUT_S)
         self.assertEqual(self.secrets(), secrets)
 
         self.follow("save.sh")
