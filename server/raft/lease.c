@@ -29,13 +29,15 @@
  *    revocation (replica_settings.c).
  *
  * The proofs below assume that clocks keep running, but a hypervisor can stop those of its guest.
- * Two more rules use the clocks of others. They can only deny a lease, so a lie is never unsafe.
+ * Three more rules use the clocks of others. They can only deny a lease, so a lie is never unsafe.
  *
  * 6. If a peer's clock has suddenly gained on ours, all our earlier timestamps are void: no lease
  *    starts at one, and none counts as a confirmed time.
  * 7. A lease does not cover a caller by whose clock it has ended. That request needs a strict read.
  *    So does one from a caller that is far ahead, which is then told to correct its estimate; it
  *    could otherwise not use the lease during an election.
+ * 8. A leader is certain of its role for much less than a lease (theorem B), so a shorter pause
+ *    can depose it unnoticed. A read is therefore strict if its caller is ahead by over E / 8.
  *
  * Lemma: a leader's confirmed time is earlier than the election of any later leader.
  *
@@ -134,6 +136,11 @@ bool km_lease_covers_caller(const struct km_lease *lease, uint64_t lead_us, uint
 
     return lead_us <= MAX(atomic_load(&lease->length_us) / 8, CALLER_LEAD_US) &&
            km_lease_is_valid(lease, now_us + lead_us);
+}
+
+bool km_lease_covers_read(const struct km_lease *lease, uint64_t lead_us)
+{
+    return lead_us <= lease->election_us / 8;
 }
 
 uint64_t km_lease_compare_clock(struct km_lease *lease, struct km_lease_peer_clock *clock,

@@ -7,7 +7,7 @@
  * supplies. lease.c states the rules and proves them safe.
  *
  * Times are microseconds of this server's CLOCK_BOOTTIME, unless they are described as another
- * server's. km_lease_is_valid, km_lease_covers_caller and km_lease_was_granted may be called on any
+ * server's. km_lease_is_valid, km_lease_covers_* and km_lease_was_granted may be called on any
  * thread; everything else runs on the event loop.
  */
 #pragma once
@@ -48,7 +48,7 @@ struct km_lease_peer_clock {
 };
 
 struct km_lease {
-    /* This server's lease. Other threads read only these three fields. */
+    /* This server's lease. Other threads read only the atomic fields. */
     _Atomic uint64_t start_us; /* 0 if it has never had one */
     _Atomic uint64_t length_us;
     _Atomic uint64_t void_us; /* when our clock was last found to have stood still, or 0 */
@@ -56,7 +56,7 @@ struct km_lease {
     bool is_member;
 
     uint64_t self;
-    uint64_t election_us;
+    _Atomic uint64_t election_us;
     uint64_t term;
     bool is_leader;
     bool has_barrier;
@@ -108,6 +108,9 @@ bool km_lease_is_valid(const struct km_lease *lease, uint64_t now_us);
 /* Returns true if the lease suffices for a caller that believes the time to be `lead_us` later
  * than this server does (rule 7). */
 bool km_lease_covers_caller(const struct km_lease *lease, uint64_t lead_us, uint64_t now_us);
+
+/* Returns true if a read for such a caller may rely on km_lease_is_leading (rule 8). */
+bool km_lease_covers_read(const struct km_lease *lease, uint64_t lead_us);
 
 /* Records the timestamp of a message from the server that `clock` follows. If it shows that our
  * clock has stood still, this ends the lease (rule 6) and returns the lost time; otherwise 0. */

@@ -77,6 +77,9 @@ bool km_replica_has_lease(const struct km_replica *replica);
  * needs km_replica_confirm. Lock-free, and changes nothing. */
 bool km_replica_lease_covers(const struct km_replica *replica, uint64_t caller_ms);
 
+/* [any] Likewise for km_replica_read, which a shorter pause can make wrong. */
+bool km_replica_read_covers(const struct km_replica *replica, uint64_t caller_ms);
+
 /* How long the loss of one server can delay a request, by the cluster's timers. */
 struct km_replica_waits {
     unsigned election_ms;   /* one that needs a leader */

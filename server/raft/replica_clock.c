@@ -184,16 +184,27 @@ bool km_replica_is_time_settled(const struct km_replica *replica)
     return void_us == 0 || km_replica_now_us(replica) > void_us + 2 * KM_WATERMARK_INTERVAL_US;
 }
 
+static uint64_t caller_lead_us(const struct km_replica *replica, uint64_t caller_ms,
+                               uint64_t now_us)
+{
+    uint64_t own_ms = now_us / 1000 + atomic_load(&replica->clock_offset_ms);
+
+    return caller_ms <= own_ms ? 0 : 1000 * MIN(caller_ms - own_ms, KM_LEASE_MAX_MS);
+}
+
 bool km_replica_lease_covers(const struct km_replica *replica, uint64_t caller_ms)
 {
     uint64_t now_us = km_replica_now_us(replica);
-    uint64_t own_ms = now_us / 1000 + atomic_load(&replica->clock_offset_ms);
+    uint64_t lead_us = caller_lead_us(replica, caller_ms, now_us);
 
-    if (caller_ms <= own_ms)
-        return true;
+    return lead_us == 0 || km_lease_covers_caller(&replica->lease, lead_us, now_us);
+}
 
-    uint64_t lead_ms = MIN(caller_ms - own_ms, KM_LEASE_MAX_MS);
-    return km_lease_covers_caller(&replica->lease, 1000 * lead_ms, now_us);
+bool km_replica_read_covers(const struct km_replica *replica, uint64_t caller_ms)
+{
+    uint64_t lead_us = caller_lead_us(replica, caller_ms, km_replica_now_us(replica));
+
+    return km_lease_covers_read(&replica->lease, lead_us);
 }
 
 bool km_replica_check_clock(const struct km_replica *replica, struct km_error *error)

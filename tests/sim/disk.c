@@ -595,6 +595,9 @@ static bool is_behind(const struct node *node, const struct km_peer_watermark *a
 
 void disk_restore_copy(struct node *node, const struct node *copy)
 {
+    const struct km_peer_watermark before = {
+        .term = node->term, .vote = node->vote, .last = node->start + node->n_entries - 1};
+
     node->term = copy->term;
     node->vote = copy->vote;
     node->start = copy->start;
@@ -605,6 +608,7 @@ void disk_restore_copy(struct node *node, const struct node *copy)
     node->snapshot_buf = copy->snapshot_buf;
     memcpy(node->peer_watermarks, copy->peer_watermarks, sizeof(node->peer_watermarks));
     node->n_peer_watermarks = copy->n_peer_watermarks;
+    node->has_lost_writes |= is_behind(node, &before);
 
     for (unsigned i = 0; i < sim.n_nodes; i++) {
         const struct incarnation *incarnation = sim.nodes[i].incarnation;

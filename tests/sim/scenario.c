@@ -270,7 +270,7 @@ static void remove_stale(void *arg)
     struct node *node = arg;
     struct node *leader = leader_node();
 
-    if (leader == NULL || sim.is_changing || sim.is_healed)
+    if (!node->has_stale_disk || leader == NULL || sim.is_changing || sim.is_healed)
         return;
 
     remove_member(leader, node);
@@ -287,7 +287,7 @@ static void restore_copy(void *arg)
     server_crash(backup->node, false);
     disk_restore_copy(backup->node, &backup->copy);
     server_boot(backup->node, false);
-    if (backup->node->has_stale_disk)
+    if (backup->node->has_stale_disk || backup->node->has_lost_writes)
         at(sim.now + 900 * MS, NULL, remove_stale, backup->node);
 }
 

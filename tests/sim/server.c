@@ -147,8 +147,12 @@ static void on_fatal(void *arg, const char *reason)
 
     trace("server %llu: fatal: %s", (unsigned long long)incarnation->node->id, reason);
     incarnation->is_fatal = true;
-    if (strstr(reason, "removed") == NULL &&
-        !(incarnation->node->has_stale_disk && strstr(reason, "an old copy was restored") != NULL))
+
+    struct node *node = incarnation->node;
+    bool is_old_copy = strstr(reason, "an old copy was restored") != NULL;
+
+    node->has_stale_disk |= is_old_copy && node->has_lost_writes;
+    if (strstr(reason, "removed") == NULL && !(node->has_stale_disk && is_old_copy))
         fail("server %llu: fatal: %s", (unsigned long long)incarnation->node->id, reason);
 }
 

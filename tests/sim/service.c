@@ -41,10 +41,15 @@ static void on_leases_expired(void *arg, enum km_err err, uint64_t index, const 
     send_reply(a, err);
 }
 
-/* Synchronizes with the leader. With drifting clocks, a majority must confirm the read. */
+/* Synchronizes with the leader. With drifting clocks, or for a caller whose clock is ahead, a
+ * majority must confirm the read. */
 static void read_leader(struct incarnation *incarnation, km_propose_cb cb, struct attempt *a)
 {
-    (sim.is_strict ? km_replica_confirm : km_replica_read)(incarnation->replica, cb, a);
+    bool is_covered =
+        a->is_time_confirmed || km_replica_read_covers(incarnation->replica, a->op.time_ms);
+
+    (sim.is_strict || !is_covered ? km_replica_confirm : km_replica_read)(incarnation->replica, cb,
+                                                                          a);
 }
 
 static void serve_change(struct attempt *a);

@@ -116,6 +116,7 @@ struct node {
 
     /* Its disk is an old copy, and another server has seen a newer watermark. */
     bool has_stale_disk;
+    bool has_lost_writes; /* to such a copy; a message in flight may still make its disk stale */
     char address[128];
     struct incarnation *incarnation; /* NULL while the server is down */
     unsigned n_incarnations;

@@ -13,6 +13,7 @@ WORKAROUNDS = (SOURCE / "docs/internals/workarounds.md").read_text()
 SEEDS_OF_BUGS = [
     "--scenario snapshots --seconds 22 --seed 458",  # a removal during a snapshot's installation
     "--scenario snapshots --seconds 22 --seed 220",  # a second snapshot during an installation
+    "--scenario clock-frozen --seconds 22 --seed 641",  # a paused leader denies that a key exists
     *re.findall(r"`tests/sim/sim ([^`]*--seeds? \d+)`", WORKAROUNDS),
 ]
 TABLE = Path(__file__).with_name("mutants.def").read_text()

@@ -37,13 +37,26 @@ static enum km_flow sync_result(struct km_call *call, enum km_err err, const cha
     return km_call_err(call, err == KM_ERR_UNDECIDED ? KM_ERR_TIMEOUT : err, what);
 }
 
+/* A strict read also makes the client correct its clock, so that it needs no other. */
+static enum km_err read_leader(struct km_call *call, unsigned deadline_ms)
+{
+    struct km_replica *replica = call->service->replica;
+
+    if (call->is_time_confirmed || km_replica_read_covers(replica, call->in->time_ms))
+        return km_replica_sync(replica, deadline_ms);
+
+    enum km_err err = km_replica_sync_strict(replica, deadline_ms);
+    call->is_time_confirmed = err == KM_OK;
+    return err;
+}
+
 enum km_flow km_call_sync(struct km_call *call)
 {
     KM_STEP(km_call_require_quorum(call));
     if (call->context < KM_CONTEXT_BLOCKING)
         return KM_FLOW_NEEDS_BLOCKING;
 
-    enum km_err err = km_replica_sync(call->service->replica, km_call_left_ms(call));
+    enum km_err err = read_leader(call, km_call_left_ms(call));
     return sync_result(call, err, "synchronizing with the leader");
 }
 
@@ -98,8 +111,8 @@ enum km_flow km_call_confirm_refusal(struct km_call *call)
     if (!km_replica_lacks_majority(replica, NULL, 0)) {
         if (call->context < KM_CONTEXT_BLOCKING)
             return KM_FLOW_NEEDS_BLOCKING;
-        err = km_replica_sync(replica, call->out.is_unconfirmed ? KM_CALL_WAIT_MIN_MS
-                                                                : km_call_left_ms(call));
+        err = read_leader(call,
+                          call->out.is_unconfirmed ? KM_CALL_WAIT_MIN_MS : km_call_left_ms(call));
     }
 
     if (err && call->out.is_unconfirmed)

@@ -74,6 +74,19 @@ class PausedMachine(ClusterTest):
         wait_until(lambda: "may have been paused" in paused.log(), "a peer has ended the lease")
         self.assert_refused(without_clock.sign(key), "KEY_FUNCTION_NOT_PERMITTED")
 
+    def test_a_leader_that_may_have_been_paused_does_not_deny_that_a_key_exists(self):
+        cluster = self.cluster = self.start_cluster(3)
+        cluster.run("cluster", "set", "--lease", "10m")
+        user = cluster.new_token(server=cluster.leader())
+        _, key = user.generate_ec()
+
+        # Such a pause leaves the lease valid, but is long enough for an election.
+        ahead_ms = int(1000 * time.time()) + 70000
+        self.assertFalse(self.assert_ok(user.call(**signing(key), time_ms=ahead_ms)).resets_time)
+
+        key.id = bytes(16)
+        self.assertTrue(user.call(**signing(key), time_ms=ahead_ms).resets_time)
+
     def test_a_wrong_clock_costs_one_confirmation_and_a_lie_affects_only_the_liar(self):
         cluster = self.cluster = self.start_cluster(3)
         cluster.run("cluster", "set", "--lease", "10m")
