@@ -2,9 +2,12 @@
  *
  * The check of `keymoot doctor` for the backup timer's settings. Main thread.
  */
+#include "config.h"
+
 #include "cli/doctor/doctor.h"
 
 #include "cli/cluster/custodian.h"
+#include "common/program/process.h"
 #include "common/util/file.h"
 #include "common/util/quote.h"
 
@@ -15,8 +18,10 @@
 #include <string.h>
 #include <sys/param.h>
 #include <sys/stat.h>
+#include <systemd/sd-daemon.h>
 #include <unistd.h>
 
+#define BACKUP_TIMER "keymoot-backup.timer"
 #define FILE_MAX (UINT64_C(1) << 20)
 
 struct backup_settings {
@@ -80,6 +85,12 @@ static void check_backup_setting(struct doctor *doctor, const char *conf, char *
     }
 }
 
+static bool is_timer_stopped(void)
+{
+    return sd_booted() > 0 && !km_program_run((const char *[]){"systemctl", "is-active", "--quiet",
+                                                               BACKUP_TIMER, NULL});
+}
+
 static bool shares_file_system(const char *path, const char *other)
 {
     struct stat first;
@@ -111,6 +122,11 @@ void doctor_check_backup_timer(struct doctor *doctor)
         doctor_add(doctor, DOCTOR_WARNING, "the backup timer will fail: %s", KM_ERROR_TEXT(&error));
         doctor_remedy(doctor, "follow docs/guides/replace-a-person.md, or for a new CA, "
                               "docs/guides/replace-the-ca.md");
+    }
+
+    if (doctor->is_production && strcmp(doctor->dir, CLI_CONF_DIR) == 0 && is_timer_stopped()) {
+        doctor_add(doctor, DOCTOR_WARNING, BACKUP_TIMER " is not running");
+        doctor_remedy(doctor, "run `systemctl enable --now " BACKUP_TIMER "`");
     }
 
     if (doctor->is_production &&

@@ -100,8 +100,10 @@ def stop(name):
 ACTIONS = {"start": [start], "enable": [start], "stop": [stop], "restart": [stop, start]}
 
 verb, *names = (word for word in sys.argv[1:] if not word.startswith("--"))
-if verb == "is-active":  # the test stands in for the timers
-    sys.exit(0 if names[0].endswith(".timer") or os.path.exists(f"/run/{names[0]}.pid") else 3)
+if verb == "is-active" and names[0].endswith(".timer"):  # the test stands in for the timers
+    sys.exit(3 if os.path.exists(f"/run/{names[0]}.stopped") else 0)
+if verb == "is-active":
+    sys.exit(0 if os.path.exists(f"/run/{names[0]}.pid") else 3)
 for name in (name for name in names if not name.endswith(".timer")):
     for action in ACTIONS[verb]:
         action(name.removesuffix(".service"))

@@ -170,6 +170,8 @@ class Production(unittest.TestCase):
         self.check_that_prometheus_can_scrape_c()
         self.check_that_nothing_is_left()
 
+        site.a.shell("touch /run/keymoot-backup.timer.stopped")
+        self.check_that_the_doctor_lists("a", "keymoot-backup.timer is not running")
         site.a.shell("mv /etc/keymoot/backup.conf /mnt")
         self.check_that_the_doctor_lists("c", "no server that answers takes nightly backups")
 
