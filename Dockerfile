@@ -24,7 +24,7 @@ FROM build AS unpacked
 RUN contrib/build-images --from build /images && \
     umoci raw unpack --rootless --image /images:keymoot-server /server && \
     umoci raw unpack --rootless --image /images:keymoot-tools /tools && \
-    chown 65532:65532 /server/var/lib/keymoot /server/etc/keymoot/*
+    chown 65532:65532 /server/var/lib/keymoot /server/etc/keymoot/* /server/srv/*/*
 
 FROM scratch AS server
 COPY --from=unpacked /server /

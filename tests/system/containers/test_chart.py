@@ -322,7 +322,7 @@ class Chart(ContainerTest):
 
         # The master key has been rotated since the backup.
         restore = snippet("restore.sh", REFERENCE)
-        self.assertIn("for another master key", self.shell(f"set +e; {restore}\ntrue"))
+        self.assertIn("is not the master key", self.shell(f"set +e; {restore}\ntrue"))
         self.follow("master-key.sh", REFERENCE)
         again = restore[restore.rindex("kubectl") :]
         wait_until(lambda: "of 1" in self.shell(f"set +e; {again}\ntrue"), "it is restored")
@@ -341,10 +341,15 @@ class Chart(ContainerTest):
 
     def check_that_another_namespace_refuses_the_secrets(self):
         self.shell("kubectl create ns drill; kubectl -n drill create -f keymoot-secrets.json")
-        self.shell(snippet("install.sh", GUIDE).replace("-n keymoot", "-n drill").replace("--wait", ""))
-        self.shell(snippet("replace.sh", GUIDE).replace("-n keymoot", "-n drill"))
+        for name in "install.sh", "replace.sh":
+            self.shell(snippet(name, GUIDE).replace("-n keymoot", "-n drill").replace("--wait", ""))
 
-        for source in "job/replace", "deploy/keymoot-admin -c home":
+        # This Job gets an empty directory in place of a claim.
+        job = "kubectl -n drill create job --from=cronjob/keymoot-backup b --dry-run=client -o json"
+        edit = '.spec.template.spec.volumes[0] = {name: "backups", emptyDir: {}}'
+        self.shell(f"{job} | jq '{edit}' | kubectl -n drill create -f -")
+
+        for source in "job/replace", "job/b", "deploy/keymoot-admin -c home":
             self.await_log(f"-n drill {source}", "servers elsewhere")
         self.shell("kubectl delete namespace drill")
 

@@ -11,6 +11,7 @@ from fixture import conda
 from fixture.backup import printed_shares
 from fixture.container import build_archive, without_cgroups
 from fixture.environment import TIMEOUT_S, wait_until
+from fixture.kms import snippet
 from fixture.network import Network
 from .guide_case import REFERENCE, ContainerTest
 
@@ -124,7 +125,7 @@ class Compose(ContainerTest):
     def check_ids(self, **ids):
         self.check_voters(json.loads(self.admin("keymoot cluster status --json 2>/dev/null")), ids)
 
-    def test_a_backup_and_the_cas_key_are_enough_for_a_restore(self):
+    def test_a_backup_and_the_cas_key_are_enough_and_so_is_one_volume(self):
         self.variables["COMPOSE_FILE"] = str(self.directory / "contrib/containers/compose.yaml")
         self.follow("up.sh")
         self.admin(ENROLL)
@@ -133,15 +134,23 @@ class Compose(ContainerTest):
         (self.directory / "out").chmod(0o777)
         report = self.compose(f"run --rm -T --volume {self.directory}/out:/out admin {BACK_UP}")
         self.variables["fingerprint"] = re.search(r"fingerprint: +(\w+)", report)[1]
-        self.shell("cp -p out/monday.kmb .")
+        self.shell("cp out/monday.kmb .")
         (self.directory / "shares").write_text(printed_shares(report))
 
         self.compose("down")
         self.shell(REMOVE_ALL_BUT_THE_CA)
-        self.assertIn("keys of an earlier cluster", self.compose("run --rm setup || true"))
+        for _ in range(2):
+            self.compose("up --detach || true")
+        self.assertIn("keys of an earlier cluster", self.compose("logs setup"))
 
-        self.follow("compose-restore.sh", REFERENCE)
+        review = snippet("compose-review.sh", REFERENCE)
+        self.shell(snippet("compose-restore.sh", REFERENCE) + review)
         self.check_ids(a=1, b=4, c=5)
+
+        self.compose("rm --stop --force a c setup")
+        self.shell("podman --url $DOCKER_HOST volume rm keymoot_a-data keymoot_c-data")
+        self.shell(snippet("compose-recover.sh", REFERENCE) + review)
+        self.check_ids(a=6, b=4, c=7)
         self.assertIn("web", self.admin("keymoot token list"))
 
     def test_the_servers_start_twice_and_one_is_replaced(self):

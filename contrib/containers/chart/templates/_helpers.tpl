@@ -15,6 +15,12 @@ app.kubernetes.io/component: {{ last . }}
 .{{ .Release.Name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* With the Secret of another namespace, a command would act on that one's servers. */}}
+{{- define "keymoot.checkAdmin" -}}
+grep -qF {{ include "keymoot.domain" . }}: /etc/keymoot/admin/operator.conf ||
+{ echo "the Secret {{ .Release.Name }}-admin is that of servers elsewhere"; exit 1; }
+{{- end }}
+
 {{- define "keymoot.replace" -}}
 kubectl -n {{ .Release.Namespace }} create job --from=cronjob/{{ .Release.Name }}-replace
 {{- end }}

@@ -12,21 +12,20 @@ spec:
   template:
     metadata:
       labels: {{- $labels | nindent 8 }}
+      annotations: {kubectl.kubernetes.io/default-container: admin}
     spec:
       {{- include "keymoot.pod" . | nindent 6 }}
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 1
-      # Commands that write PINs need a directory of their own user. With the Secret of another
-      # namespace, they would act on that one's servers.
+      # Commands that write PINs need a directory of their own user.
       initContainers:
         - name: home
           {{- include "keymoot.container" . | nindent 10 }}
           command:
             - sh
             - -ec
-            - >-
-              grep -qF {{ include "keymoot.domain" . }}: /etc/keymoot/admin/operator.conf ||
-              { echo "the Secret {{ .Release.Name }}-admin is that of servers elsewhere"; exit 1; };
+            - |
+              {{- include "keymoot.checkAdmin" . | nindent 14 }}
               mkdir -pm 700 /tmp/admin
           volumeMounts:
             - {name: admin, mountPath: /etc/keymoot/admin, readOnly: true}

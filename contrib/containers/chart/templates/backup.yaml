@@ -40,7 +40,12 @@ spec:
           containers:
             - name: backup
               {{- include "keymoot.container" . | nindent 14 }}
-              command: [/usr/libexec/keymoot/scheduled-backup]
+              command:
+                - sh
+                - -ec
+                - |
+                  {{- include "keymoot.checkAdmin" . | nindent 18 }}
+                  exec /usr/libexec/keymoot/scheduled-backup
               env:
                 - {name: KEYMOOT, value: keymoot}
                 - {name: CONFIG, value: /etc/keymoot/admin/operator.conf}
