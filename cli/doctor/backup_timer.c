@@ -126,7 +126,7 @@ void doctor_check_backup_timer(struct doctor *doctor)
 
     if (doctor->is_production && strcmp(doctor->dir, CLI_CONF_DIR) == 0 && is_timer_stopped()) {
         doctor_add(doctor, DOCTOR_WARNING, BACKUP_TIMER " is not running");
-        doctor_remedy(doctor, "run `systemctl enable --now " BACKUP_TIMER "`");
+        doctor_remedy(doctor, "run `systemctl enable --now keymoot-backup.timer`");
     }
 
     if (doctor->is_production &&
