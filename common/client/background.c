@@ -246,8 +246,11 @@ void km_client_note_failure(struct km_client *client, const struct km_outgoing_r
         if ((silent & (1u << i)) && km_pool_busy_until(client->pool, i) > call->started_ms)
             return;
 
-    /* A server may have refused only this request, for example because it needs the leader. */
-    if (!km_client_are_down(client, call->unavailable & ~call->connector.down))
+    /* A server may have refused only this request, for example because it needs the leader. And a
+     * sound one is silent while a change waits for the lease of another. */
+    uint32_t doubtful =
+        (call->unavailable & ~call->connector.down) | (call->is_change ? silent : 0);
+    if (!km_client_are_down(client, doubtful))
         return;
 
     client->background.probe_ms = km_now_ms();
