@@ -24,6 +24,7 @@
 #include "common/wire/sp.h"
 #include "server/net/nng_support.h"
 #include "server/net/ready_queue.h"
+#include "server/util/registers.h"
 #include "server/util/thread.h"
 
 #include <netdb.h>
@@ -391,6 +392,7 @@ static void deliver_message(struct km_ready_entry *entry)
     pipe->listener->events.on_message(pipe->arg, &pipe->header, pipe->in + body_offset,
                                       pipe->message_len - body_offset);
 
+    km_registers_wipe();
     consume_input(pipe, pipe->message_len);
     pipe->message_len = 0;
     pipe->body_max = pipe->listener->conf.body_max;
