@@ -33,6 +33,8 @@ static void *check_run(void *arg)
     struct check *check = arg;
 
     km_client_check_servers(check->client, true /* may_give_up */);
+    if (check->client->membership.checked_ms == 0) /* as before a PIN */
+        km_client_check_servers(check->client, false /* may_give_up */);
     check->is_done = true;
     return NULL;
 }
@@ -223,8 +225,11 @@ static void a_server_cannot_end_the_check_by_delaying_the_first_query(void **sta
     servers[0].holds_replies = true;
 
     check_start(&check);
-    expire_query(&check, &servers[0], 1); /* shared with b and c */
-    expire_query(&check, &servers[0], 2);
+
+    /* The first query is shared with b and c. It travels with the handshake, and if the time ends
+     * before the client has finished that, the check is repeated. */
+    for (int n = 1; n <= 3; n++)
+        expire_query(&check, &servers[0], n);
     check_finish(&check);
 
     assert_int_equal(servers[1].n_calls, 1);
