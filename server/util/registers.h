@@ -13,7 +13,8 @@ static void km_registers_wipe_avx512(void)
 }
 #endif
 
-/* Clears those registers. A thread calls this after it has handled a request. */
+/* Clears the vector registers if the processor has AVX-512, so that they keep no part of a secret.
+ * A thread calls this after it has handled a request. */
 static inline void km_registers_wipe(void)
 {
 #ifdef __x86_64__

@@ -365,15 +365,12 @@ static enum km_flow execute_server_list(struct km_call *call)
 
 KM_DEFINE_OP(km_op_server_list, km_effects_of_operation, .execute = execute_server_list);
 
-/* The sandbox lets the server see that file, but not read it. */
+/* The sandbox lets the server see that backup.conf exists, but not read it. */
 static bool has_backup_conf(const char *server_conf)
 {
-    const char *slash = strrchr(server_conf, '/');
     char path[PATH_MAX];
 
-    snprintf(path, sizeof(path), "%.*sbackup.conf", slash ? (int)(slash - server_conf) + 1 : 0,
-             server_conf);
-    return access(path, F_OK) == 0;
+    return access(km_path_beside(server_conf, "backup.conf", path), F_OK) == 0;
 }
 
 /* No CA certifies the monitoring port, so Prometheus's machine gets its certificate here. */
