@@ -4,7 +4,7 @@ after a change."""
 
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import ck
+from fixture import ck, wait_until
 from fixture.agent import Agent, encode
 from fixture.forwarder import Forwarder
 
@@ -19,10 +19,18 @@ class AgentRoundTrips(RoundTripTest):
         self.cluster = cluster = self.start_cluster()
         self.user = cluster.new_token("db")
         self.links = [self.enterContext(Forwarder(cluster, cluster.servers[0]))]
+        before = cluster.count_requests()
         self.agent = Agent(self, cluster, cluster.directory / "client.conf").start()
 
         for key in keys:
             self.post(f"keys/{key}", type=TYPES[key])
+
+        # The agent lists the servers when it connects, and again with its first check for renewal,
+        # a second later. The next check is ten minutes away.
+        wait_until(
+            lambda: (cluster.count_requests() - before)["server.list"] >= 2,
+            "the agent has checked for renewal",
+        )
 
     def post(self, path, **body):
         return self.agent.data("POST", f"db/{path}", body)
