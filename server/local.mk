@@ -593,6 +593,5 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/util/rate_counters.h \
 	server/util/thread.c \
 	server/util/thread.h \
-	server/util/registers.h \
 	server/util/thread_pool.c \
 	server/util/thread_pool.h

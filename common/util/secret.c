@@ -87,7 +87,7 @@ void km_secret_shrink(struct km_secret *secret, size_t len)
 {
     assert(len <= secret->len);
     if (secret->data)
-        OPENSSL_cleanse(secret->data + len, secret->len - len);
+        km_wipe(secret->data + len, secret->len - len);
     secret->len = len;
 }
 
@@ -109,13 +109,34 @@ void km_secret_free(struct km_secret *secret)
         return;
 
     size_t page = page_size();
-    OPENSSL_cleanse(secret->data, secret->cap);
+    km_wipe(secret->data, secret->cap);
     munmap(secret->data - page, secret->cap + 2 * page);
     *secret = KM_SECRET_EMPTY;
 }
 
+#ifdef __x86_64__
+[[gnu::target("avx512f,avx512vl"), gnu::zero_call_used_regs("all"), gnu::noinline]]
+static void wipe_avx512_registers(void)
+{
+    __asm__ volatile("");
+}
+#endif
+
+[[gnu::zero_call_used_regs("all"), gnu::noinline]]
+void km_wipe_registers(void)
+{
+#ifdef __x86_64__
+    if (__builtin_cpu_supports("avx512vl"))
+        wipe_avx512_registers();
+#endif
+    __asm__ volatile("");
+}
+
 void km_wipe(void *data, size_t len)
 {
-    if (data)
-        OPENSSL_cleanse(data, len);
+    if (!data)
+        return;
+
+    OPENSSL_cleanse(data, len);
+    km_wipe_registers();
 }

@@ -45,6 +45,11 @@ bool km_secret_equal(const struct km_secret *a, const struct km_secret *b);
 /* Wipes and frees the content, if any, and leaves `secret` empty. */
 void km_secret_free(struct km_secret *secret);
 
-/* Wipes `len` bytes of ordinary memory in a way that the compiler cannot remove. `data` may be
- * NULL. */
+/* Clears this thread's scratch registers. memcpy leaves what it has copied there, and the dynamic
+ * linker and signals later save them on the stack, which nothing wipes. A thread needs this if it
+ * has copied a secret that another thread will wipe. */
+void km_wipe_registers(void);
+
+/* Wipes `len` bytes of ordinary memory in a way that the compiler cannot remove, and the registers.
+ * `data` may be NULL. */
 void km_wipe(void *data, size_t len);

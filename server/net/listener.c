@@ -20,11 +20,11 @@
 #include "server/net/listener.h"
 
 #include "common/util/clock.h"
+#include "common/util/secret.h"
 #include "common/util/try.h"
 #include "common/wire/sp.h"
 #include "server/net/nng_support.h"
 #include "server/net/ready_queue.h"
-#include "server/util/registers.h"
 #include "server/util/thread.h"
 
 #include <netdb.h>
@@ -392,7 +392,7 @@ static void deliver_message(struct km_ready_entry *entry)
     pipe->listener->events.on_message(pipe->arg, &pipe->header, pipe->in + body_offset,
                                       pipe->message_len - body_offset);
 
-    km_registers_wipe();
+    km_wipe_registers();
     consume_input(pipe, pipe->message_len);
     pipe->message_len = 0;
     pipe->body_max = pipe->listener->conf.body_max;

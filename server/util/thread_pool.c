@@ -17,8 +17,8 @@
 
 #include "common/util/clock.h"
 #include "common/util/log_limiter.h"
+#include "common/util/secret.h"
 #include "server/util/fair_share.h"
-#include "server/util/registers.h"
 #include "server/util/thread.h"
 
 #include <assert.h>
@@ -131,7 +131,7 @@ static void run_task(struct km_thread_pool *pool, struct queue *queue)
         pthread_cond_signal(&next->wake);
 
     task->run(task);
-    km_registers_wipe();
+    km_wipe_registers();
 
     pthread_mutex_lock(&pool->lock);
     pool->n_available[queue->class]++;

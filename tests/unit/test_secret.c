@@ -3,6 +3,7 @@
  * Tests of struct km_secret. Its memory is locked, excluded from core dumps, surrounded by guard
  * pages, wiped when released and preserved across fork().
  */
+#define _GNU_SOURCE /* memmem */
 #include "common/util/secret.h"
 
 #include "tests/unit/unit.h"
@@ -159,6 +160,32 @@ static void wiping_leaves_zeros(void **state)
     km_wipe(NULL, 0);
 }
 
+static void do_nothing(int)
+{
+}
+
+static void a_signal_saves_no_copy_of_what_was_wiped(void **)
+{
+    static uint8_t stack[1 << 17];
+    static uint8_t key[128];
+    static uint8_t copy[sizeof(key)];
+    void *(*volatile copy_in_libc)(void *, const void *, size_t) = memcpy;
+    const struct sigaction action = {.sa_handler = do_nothing, .sa_flags = SA_ONSTACK};
+    stack_t previous;
+
+    assert_int_equal(sigaltstack(&(stack_t){.ss_sp = stack, .ss_size = sizeof(stack)}, &previous),
+                     0);
+    assert_int_equal(sigaction(SIGUSR1, &action, NULL), 0);
+    memset(key, 'k', sizeof(key));
+
+    copy_in_libc(copy, key, sizeof(key));
+    km_wipe(copy, sizeof(copy));
+    assert_int_equal(raise(SIGUSR1), 0);
+
+    assert_int_equal(sigaltstack(&previous, NULL), 0);
+    assert_null(memmem(stack, sizeof(stack), key, 16));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -170,6 +197,7 @@ int main(void)
         cmocka_unit_test(a_forked_child_still_has_the_secret),
         cmocka_unit_test(an_oversized_secret_is_refused),
         cmocka_unit_test(wiping_leaves_zeros),
+        cmocka_unit_test(a_signal_saves_no_copy_of_what_was_wiped),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
