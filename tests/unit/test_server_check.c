@@ -24,6 +24,7 @@
 /* A check on its own thread, so that the test can drive the servers and the clock meanwhile. */
 struct check {
     struct km_client *client;
+    bool precedes_pin; /* it may not give up */
     pthread_t thread;
     atomic_bool is_done;
 };
@@ -33,7 +34,7 @@ static void *check_run(void *arg)
     struct check *check = arg;
 
     km_client_check_servers(check->client, true /* may_give_up */);
-    if (check->client->membership.checked_ms == 0) /* as before a PIN */
+    if (check->precedes_pin && check->client->membership.checked_ms == 0)
         km_client_check_servers(check->client, false /* may_give_up */);
     check->is_done = true;
     return NULL;
@@ -224,6 +225,7 @@ static void a_server_cannot_end_the_check_by_delaying_the_first_query(void **sta
     struct check check = {.client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS)};
     servers[0].holds_replies = true;
 
+    check.precedes_pin = true;
     check_start(&check);
 
     /* The first query is shared with b and c. It travels with the handshake, and if the time ends
