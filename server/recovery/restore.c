@@ -6,12 +6,16 @@
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/result.h"
 #include "common/util/terminal.h"
 #include "common/util/try.h"
+#include "common/wire/message.h"
+#include "common/wire/revocation.h"
 #include "server/recovery/data_dir.h"
 #include "server/recovery/restore_job.h"
 
+#include <openssl/pem.h>
 #include <stdio.h>
 
 static enum km_err write_log(struct km_restore_job *job, struct km_data_dir *dir,
@@ -58,6 +62,29 @@ static void print_result(struct km_restore_job *job, bool is_repeat)
              km_utc_format_readable(job->backup.header->time_ms, time));
 }
 
+/* Nobody would talk to such a server, not even to open the cluster. */
+static enum km_err check_not_revoked(const struct km_restore_job *job)
+{
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new_file(job->conf->certificate, "re");
+    KM_CLEANUP(km_x509_freep)
+    X509 *cert = pem ? PEM_read_bio_X509(pem, NULL, NULL, (char[]){""}) : NULL;
+    KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(job->store);
+    struct km_identity self;
+
+    for (size_t i = 0; i < cluster->n_servers; i++)
+        if (cluster->servers[i]->is_removed &&
+            km_revoke(cluster->servers[i]->name, cluster->servers[i]->tls_keys) != KM_OK)
+            return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
+
+    if (!cert || km_identity_of(cert, &self) != KM_OK || !km_is_revoked(self.name, self.tls_key))
+        return KM_OK;
+    return KM_LOG_FAILURE(KM_ERR_IDENTITY,
+                          "the TLS key of %s was revoked before this backup" KM_REMEDY
+                          "move server.conf and server/ aside, and restore with --server, as in "
+                          "docs/guides/restore.md",
+                          self.who);
+}
+
 static enum km_err restore_authentic(struct km_restore_job *job)
 {
     const struct km_new_log log = {
@@ -82,6 +109,7 @@ static enum km_err restore_authentic(struct km_restore_job *job)
     if (!is_done || needs_key) {
         KM_TRY(km_restore_confirm_signer(job));
         KM_TRY(km_restore_check_contents(job));
+        KM_TRY(check_not_revoked(job));
         KM_TRY(km_restore_write_master_key(job));
     }
     if (!is_done)

@@ -146,6 +146,31 @@ class DisasterRecovery(Disaster):
         self.assert_rebuilds_from(self.a)
 
 
+class RemovedServer(Disaster):
+    def test_its_revoked_key_is_refused_and_the_remedy_works(self):
+        self.create()
+        self.join(self.b, self.invite(self.b))
+        self.store_a_secret()
+        succeeded(self.administer("operator", "cluster", "remove", "b", "--yes"))
+        self.b.wait_for_exit()
+        self.back_up_and_stop("--master-key", self.a.directory / "server/master.key")
+        self.move_aside(self.b, "data/*")
+
+        restore = ["restore", "cluster.kmb", "--yes"]
+        kept = ["--alone", "--server-config", self.b.config]
+        refusal = self.keymoot(*restore, *kept, stdin=self.shares)
+        self.assert_fails(refusal, "the TLS key of server/b was revoked before this backup")
+        self.assertFalse((self.b.directory / "data/raft").exists())
+
+        self.move_aside(self.b, "server.conf", "server")
+        self.admin = self.admin.rename(self.b.directory / "admin")
+        machine = ["--server", *place(self.b), *self.machine(self.b)]
+        succeeded(self.keymoot(*restore, *machine, stdin=self.shares))
+        self.b.start()
+        self.cluster.review(self.b)
+        self.assertIn("survives", self.secret("get"))
+
+
 class OneServer(Disaster):
     def test_a_copy_of_the_master_key_and_a_new_ca(self):
         self.create()
