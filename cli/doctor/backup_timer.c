@@ -7,7 +7,6 @@
 #include "cli/doctor/doctor.h"
 
 #include "cli/cluster/custodian.h"
-#include "common/program/process.h"
 #include "common/util/file.h"
 #include "common/util/quote.h"
 
@@ -17,7 +16,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-#include <sys/stat.h>
 #include <systemd/sd-daemon.h>
 #include <unistd.h>
 
@@ -85,21 +83,6 @@ static void check_backup_setting(struct doctor *doctor, const char *conf, char *
     }
 }
 
-static bool is_timer_stopped(void)
-{
-    return sd_booted() > 0 && !km_program_run((const char *[]){"systemctl", "is-active", "--quiet",
-                                                               BACKUP_TIMER, NULL});
-}
-
-static bool shares_file_system(const char *path, const char *other)
-{
-    struct stat first;
-    struct stat second;
-
-    return path && other && stat(path, &first) == 0 && stat(other, &second) == 0 &&
-           first.st_dev == second.st_dev;
-}
-
 void doctor_check_backup_timer(struct doctor *doctor)
 {
     struct backup_settings settings = {0};
@@ -124,14 +107,16 @@ void doctor_check_backup_timer(struct doctor *doctor)
                               "docs/guides/replace-the-ca.md");
     }
 
-    if (doctor->is_production && strcmp(doctor->dir, CLI_CONF_DIR) == 0 && is_timer_stopped()) {
+    if (doctor->is_production && strcmp(doctor->dir, CLI_CONF_DIR) == 0 && sd_booted() > 0 &&
+        !doctor_is_unit_active(BACKUP_TIMER)) {
         doctor_add(doctor, DOCTOR_WARNING, BACKUP_TIMER " is not running");
         doctor_remedy(doctor, "run `systemctl enable --now keymoot-backup.timer`");
     }
 
-    if (doctor->is_production &&
-        (shares_file_system(settings.directory, doctor->views[DOCTOR_SERVER].data_dir) ||
-         shares_file_system(settings.directory, conf))) {
+    const char *data_dir = doctor->views[DOCTOR_SERVER].data_dir;
+    if (doctor->is_production && settings.directory &&
+        ((data_dir && km_file_shares_device(settings.directory, data_dir)) ||
+         km_file_shares_device(settings.directory, conf))) {
         doctor_add(doctor, DOCTOR_WARNING, "the backups in %s would be lost with this machine",
                    settings.directory);
         doctor_remedy(doctor, "mount storage from another site there, and move them to it");

@@ -8,6 +8,7 @@
 #include "cli/doctor/doctor.h"
 
 #include "common/program/client/context.h"
+#include "common/program/process.h"
 #include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
@@ -18,6 +19,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <systemd/sd-daemon.h>
 #include <unistd.h>
 
 #define DEFAULT_TIMEOUT_S 3
@@ -207,6 +209,12 @@ static void add_client(struct doctor *doctor, const char *path, enum doctor_role
         doctor->views[role] = *view;
     else
         doctor_view_fini(view);
+}
+
+bool doctor_is_unit_active(const char *unit)
+{
+    return sd_booted() > 0 &&
+           km_program_run((const char *[]){"systemctl", "is-active", "--quiet", unit, NULL});
 }
 
 const char *doctor_path(const struct doctor *doctor, const char *name, char ret[PATH_MAX])

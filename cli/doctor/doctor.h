@@ -102,6 +102,9 @@ struct doctor {
 
 /* --- doctor.c --- */
 
+/* True if systemd runs this machine, and `unit` is active. */
+bool doctor_is_unit_active(const char *unit);
+
 /* Writes the path of `name` in doctor->dir, and returns `ret`. */
 const char *doctor_path(const struct doctor *doctor, const char *name, char ret[PATH_MAX]);
 

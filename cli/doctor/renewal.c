@@ -7,22 +7,14 @@
 
 #include "cli/doctor/doctor.h"
 
-#include "common/program/process.h"
 #include "common/program/renewal/timer_list.h"
 #include "common/util/try.h"
 #include "common/wire/mirror.h"
 
 #include <string.h>
-#include <systemd/sd-daemon.h>
 #include <time.h>
 
 #define RECENT_S (26 * 3600) /* the documents ask for a daily check at least */
-
-static bool is_timer_active(void)
-{
-    return sd_booted() > 0 &&
-           km_program_run((const char *[]){"systemctl", "is-active", "--quiet", TIMER_UNIT, NULL});
-}
 
 static void report_uncovered(struct doctor *doctor, const char *path, const struct km_error *error)
 {
@@ -58,7 +50,7 @@ void doctor_check_renewal(struct doctor *doctor)
         doctor_add(doctor, DOCTOR_WARNING, "the renewal of %s was due at %s, and has not succeeded",
                    path, km_format_time((uint64_t)due_s * 1000, when));
         doctor_remedy(doctor, "see why in `journalctl -u keymoot-renew`, or in the agent's log");
-    } else if (is_covered && is_timer_active()) {
+    } else if (is_covered && doctor_is_unit_active(TIMER_UNIT)) {
         doctor_add(doctor, DOCTOR_OK, TIMER_UNIT " renews %s", path);
     } else if (is_checked) {
         doctor_add(doctor, DOCTOR_OK, "an agent or `keymoot renew` last checked %s at %s", path,

@@ -64,20 +64,12 @@ bool local_server_find(const char *near, const char *cluster, struct local_serve
     return km_file_exists(KM_SERVICE_CONFIG) && local_server_read(KM_SERVICE_CONFIG, cluster, ret);
 }
 
-static bool are_on_one_device(const char *a, const char *b)
-{
-    struct stat left;
-    struct stat right;
-
-    return stat(a, &left) == 0 && stat(b, &right) == 0 && left.st_dev == right.st_dev;
-}
-
 bool local_server_shares_disk(const struct local_server *server, const char *path)
 {
     char key[PATH_MAX];
 
     if (!server->is_found)
         return false;
-    return are_on_one_device(path, server->conf.data_dir) ||
-           (km_source_path(server->conf.master_key, key) && are_on_one_device(path, key));
+    return km_file_shares_device(path, server->conf.data_dir) ||
+           (km_source_path(server->conf.master_key, key) && km_file_shares_device(path, key));
 }

@@ -66,11 +66,9 @@ static void invite_fini(struct invite *job)
 /* Returns the path of `name`, relative to the directory of the operator's configuration. */
 static struct setup_path beside_config(const char *name)
 {
-    const char *slash = strrchr(cli_options.config, '/');
     struct setup_path path;
 
-    snprintf(path.text, sizeof(path.text), "%.*s%s",
-             slash ? (int)(slash - cli_options.config) + 1 : 0, cli_options.config, name);
+    km_path_beside(cli_options.config, name, path.text);
     return path;
 }
 

@@ -595,6 +595,14 @@ bool km_file_is_recent(const char *path, unsigned seconds)
     return stat(path, &st) == 0 && llabs((long long)time(NULL) - st.st_ctime) <= seconds;
 }
 
+bool km_file_shares_device(const char *path, const char *other)
+{
+    struct stat first;
+    struct stat second;
+
+    return stat(path, &first) == 0 && stat(other, &second) == 0 && first.st_dev == second.st_dev;
+}
+
 const char *km_path_beside(const char *other, const char *name, char ret[PATH_MAX])
 {
     const char *slash = strrchr(other, '/');

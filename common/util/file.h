@@ -126,6 +126,9 @@ uint64_t km_file_stamp(const char *path);
 /* True if the file that `path` leads to was modified or replaced within the last `seconds`. */
 bool km_file_is_recent(const char *path, unsigned seconds);
 
+/* True if both paths lead to files or directories of one file system. */
+bool km_file_shares_device(const char *path, const char *other);
+
 /* Writes the path of `name` in the directory of the file `other`, and returns `ret`. */
 const char *km_path_beside(const char *other, const char *name, char ret[PATH_MAX]);
 
