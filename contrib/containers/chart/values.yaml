@@ -41,7 +41,7 @@ hsm:
 backup:
   # A PersistentVolumeClaim of yours, which gets the backups and the audit log.
   claim: ""
-  # The custodians' certificates by name, and how many custodians can open a backup.
+  # The custodians' certificates by name, and how many of them can open a backup: fewer than all.
   custodians: {}
   quorum: 2
   schedule: "15 2 * * *"

@@ -249,11 +249,19 @@ class Chart(ContainerTest):
     def back_up(self):
         backups = self.create_claim("backups")
         self.follow("save.sh")
-        self.log_of_backup = self.follow("back-up.sh")
-        self.assertRegex(self.log_of_backup, r"backed up: +yes\n$")
+        log = self.follow("back-up.sh")
+        self.assertRegex(log, r"backed up: +yes\n$")
         shutil.copy(*backups.glob("*.kmb"), self.directory / "monday.kmb")
         (export,) = backups.glob("audit/*.jsonl.gz")
         self.assertIn(b'"identity.invite"', gzip.decompress(export.read_bytes()))
+
+        self.variables["fingerprint"] = re.search(r"fingerprint: +(\w+)", log)[1]
+        for name in "alice", "bob":
+            self.shell(f"keymoot backup share monday.kmb --key-file pki/{name}.key >>shares")
+
+        options = "--reset-then-reuse-values --set backup.quorum=3"
+        upgrade = f"! helm upgrade keymoot contrib/containers/chart -n keymoot {options}"
+        self.assertIn("needs more than backup.quorum", self.shell(upgrade))
 
     def upgrade(self):
         self.follow("upgrade.sh")
@@ -316,10 +324,6 @@ class Chart(ContainerTest):
         for name in SERVERS:
             self.await_log(f"{name} -c configure", f"{name} has lost its volume")
 
-        self.variables["fingerprint"] = re.search(r"fingerprint: +(\w+)", self.log_of_backup)[1]
-        for name in "alice", "bob":
-            self.shell(f"keymoot backup share monday.kmb --key-file pki/{name}.key >>shares")
-
         # The master key has been rotated since the backup.
         restore = snippet("restore.sh", REFERENCE)
         self.assertIn("is not the master key", self.shell(f"set +e; {restore}\ntrue"))
@@ -351,6 +355,31 @@ class Chart(ContainerTest):
 
         for source in "job/replace", "job/b", "deploy/keymoot-admin -c home":
             self.await_log(f"-n drill {source}", "servers elsewhere")
+        self.shell("kubectl delete namespace drill")
+
+    def drill_in_another_namespace(self):
+        def in_drill(name, page=REFERENCE):
+            return snippet(name, page).replace("-n keymoot", "-n drill")
+
+        for zone in ZONES:
+            self.kube.add_volume(zone)
+        keys = '.items |= map(select(.metadata.name | test("-(ca|master-key)$")))'
+        self.shell("kubectl create ns drill")
+        self.shell(f"jq '{keys}' keymoot-secrets.json | kubectl -n drill create -f -")
+        self.shell(in_drill("install.sh", GUIDE).replace("--wait", ""))
+        self.await_log("-n drill keymoot-0 -c configure", "waiting for the keys")
+
+        restore = in_drill("restore.sh")
+        self.assertIn("a second cluster", self.shell(f"set +e; {restore}\ntrue"))
+        self.shell(restore[restore.rindex("kubectl") :].replace("<", "--ignore-running <"))
+        self.await_log("-n drill keymoot-0 -c server", "listens at")
+        self.shell(in_drill("review.sh"))
+        self.shell(in_drill("replace.sh", GUIDE))
+        self.await_log("-n drill job/replace", "each server is a voter")
+
+        admin = ADMIN.replace("-n keymoot", "-n drill")
+        self.shell("kubectl -n drill rollout status deploy/keymoot-admin")
+        self.assertIn("web", self.shell(f"{admin} keymoot token list"))
         self.shell("kubectl delete namespace drill")
 
     def enroll(self):
@@ -396,6 +425,8 @@ class Chart(ContainerTest):
         self.back_up()
         self.assertIn("Invited officer/chi", self.follow("unpack.sh", REFERENCE))
         self.check_that_another_namespace_refuses_the_secrets()
+        self.drill_in_another_namespace()
+        self.check_voters(self.status(), {"keymoot-0": 1, "keymoot-1": 4, "keymoot-2": 5})
         self.rotate_master_key()
 
         self.lose_all_volumes_and_restore()

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 {{- $labels := include "keymoot.labels" (list . "backup") }}
 {{- $backup := .Values.backup }}
-{{- if and (or $backup.claim $backup.custodians) (lt (len $backup.custodians) (int $backup.quorum)) }}
-{{- fail "backup.custodians has fewer than backup.quorum; add --set-file backup.custodians.NAME=FILE" }}
+{{- if and (or $backup.claim $backup.custodians) (le (len $backup.custodians) (int $backup.quorum)) }}
+{{- fail "backup.custodians needs more than backup.quorum, so that one may lose their key; add --set-file backup.custodians.NAME=FILE" }}
 {{- end }}
 {{- if and $backup.custodians (not $backup.claim) }}
 {{- fail "backup.claim is not set; name a PersistentVolumeClaim for the backups" }}
