@@ -11,6 +11,7 @@
 #include "cli/client/identity_list.h"
 #include "cli/cluster/custodian.h"
 #include "cli/pki/identity.h"
+#include "cli/pki/local_server.h"
 #include "cli/pki/pki.h"
 
 #include "common/policy/policy.h"
@@ -218,6 +219,23 @@ static void put_setting(char **text, const char *name, const char *value, bool r
     *text = result;
 }
 
+/* A backup is needed most when the servers are lost, so only --out can put it on their disk. */
+static enum cli_exit check_default_destination(const struct schedule *job)
+{
+    KM_CLEANUP(local_server_fini) struct local_server server = {0};
+
+    (void)local_server_find(job->operator_conf.text, NULL /* cluster */, &server);
+    if (km_file_exists(DEFAULT_DESTINATION) &&
+        !km_file_shares_device(DEFAULT_DESTINATION, job->dir) &&
+        !local_server_shares_disk(&server, DEFAULT_DESTINATION))
+        return CLI_OK;
+
+    return KM_LOG_FAILURE(
+        CLI_CONF, "backups in " DEFAULT_DESTINATION " would be lost with this machine" KM_REMEDY
+                  "mount storage from another site there; or name a directory with --out, "
+                  "and copy them elsewhere yourself");
+}
+
 static enum cli_exit write_conf(const struct schedule *job)
 {
     const struct path path = path_of(job, "backup.conf");
@@ -237,6 +255,8 @@ static enum cli_exit write_conf(const struct schedule *job)
     km_check_allocation(text != NULL);
 
     if (job->destination || !find_setting(text, "DIRECTORY")) {
+        if (!job->destination)
+            KM_TRY(check_default_destination(job));
         KM_TRY(
             make_absolute(job->destination ? job->destination : DEFAULT_DESTINATION, destination));
         if (km_directory_create(destination, &error) != KM_OK)
@@ -309,7 +329,8 @@ enum cli_exit cli_backup_schedule(void)
     struct schedule *job = &settings;
     const struct km_option options[] = {
         {"out", KM_OPT_PATH, &job->destination, "DIR",
-         .help = "where to write the backups and exports (default: " DEFAULT_DESTINATION ")"},
+         .help = "where to write the backups and exports (default: " DEFAULT_DESTINATION
+                 ", which must be on other storage than the server)"},
         {"keep", KM_OPT_NUMBER, &job->keep, "N", .help = "backups to keep (default: all)", .min = 1,
          .max = 99999},
         {"dir", KM_OPT_TEXT, &job->given_dir, "DIR",

@@ -63,13 +63,13 @@ BOOT = """
 cd $(mktemp -d /mnt/machine.XXXXXX)
 mkdir etc work
 mount -t overlay -o lowerdir=/etc,upperdir=etc,workdir=work none /etc
-for directory in /root /run /var /etc/keymoot{,-agent,-kmip,-siem} \
+for directory in /root /run /var{,/backups/keymoot} /etc/keymoot{,-agent,-kmip,-siem} \
     /etc/nginx/{conf.d,sites-enabled}; do
     mkdir -p $directory
     mount -t tmpfs -o mode=755 none $directory
 done
 
-mkdir -p /run/systemd/system /var/{backups,lib/nginx,log/nginx,www/html}
+mkdir -p /run/systemd/system /var/{lib/nginx,log/nginx,www/html}
 echo welcome >/var/www/html/index.nginx-debian.html
 systemd-sysusers /usr/lib/sysusers.d/keymoot*
 systemd-tmpfiles --create /usr/lib/tmpfiles.d/keymoot*

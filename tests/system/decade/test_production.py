@@ -28,7 +28,7 @@ JOIN_LOG = "/var/log/join.log"
 MOUNT_CA = "mkdir -p /mnt/ca/lost+found {0} && mount --bind /mnt/ca {0}"
 TAKE_CA_OFFLINE = f"cp -a {ADMIN} /mnt/second-disk && umount {ADMIN}/pki"
 
-MOVE_BACKUPS = f"cp -a {BACKUPS} /mnt/backups && mount --bind /mnt/backups {BACKUPS}"
+COVER_BACKUPS = f"mkdir -p /var/own && mount --bind /var/own {BACKUPS}"
 
 LEFT_AT_FIRST = [
     "`keymoot policy init`",
@@ -79,15 +79,29 @@ class Production(unittest.TestCase):
             if step.command.startswith("ssh mon keymoot enroll"):
                 self.check_that_the_doctor_lists("b", *LEFT_AT_FIRST)
 
+            if step.command.startswith("keymoot backup schedule"):
+                self.check_that_the_servers_own_disk_is_refused()
+
             if step.command.startswith("keymoot doctor"):
+                site.a.shell(COVER_BACKUPS)
                 self.check_that_the_doctor_lists("a", "would be lost with this machine", "unmount")
-                site.a.shell(MOVE_BACKUPS)
+                site.a.shell(f"umount {BACKUPS}")
                 site.a.shell(TAKE_CA_OFFLINE)
                 for server in site.servers:
                     server.shell(f"mv hsm.so-pin /mnt/{server.name}.so-pin")
 
             for host in step.hosts:
                 self.check(host, step)
+
+    def check_that_the_servers_own_disk_is_refused(self):
+        machine = self.site.a
+
+        # The directory is on the server's disk, and then missing.
+        for script in COVER_BACKUPS, "mount -t tmpfs none /var/backups":
+            machine.shell(script)
+            done = machine.follow(GUIDE, "keymoot backup schedule", check=False)
+            self.assertIn("would be lost with this machine", done.stderr)
+            machine.shell(f"test ! -e /etc/keymoot/backup.conf && umount {script.split()[-1]}")
 
     def check_that_the_doctor_lists(self, host, *texts):
         report = self.site.machines[host].follow(GUIDE, "keymoot doctor --production", check=False)
@@ -149,7 +163,7 @@ class Production(unittest.TestCase):
 
         self.assertLessEqual(count, COMMANDS_MAX)
         self.assertIn(f"in {count} `keymoot` commands", page(GUIDE))
-        carried = re.findall(r"scp (\S+)", commands)
+        carried = re.findall(r"scp (?:\$\(ls )?(\S+)", commands)
         self.assertEqual(carried, ["$name.invitation", f"{BACKUPS}/*.kmb"])
 
     def test_the_guide_leaves_nothing_to_do_and_nginx_outlives_a_server(self):

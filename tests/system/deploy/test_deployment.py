@@ -210,6 +210,7 @@ class Deployment(unittest.TestCase):
     def test_the_commands_work_as_shown(self):
         self.boot_hosts()
         self.prepare_the_spare()
+        self.check("a", "mount --mkdir -t tmpfs -o mode=700 tmpfs /var/backups/keymoot", "")
         for step in STEPS:
             for host in step.hosts:
                 self.check(host, step.command, step.output)
