@@ -211,6 +211,7 @@ def test_the_key_files_under_the_hsm_open(stored):
 
 @pytest.mark.root
 @pytest.mark.program(*tpm.TPM_PROGRAMS)
+@pytest.mark.no_sanitizer  # systemd-creds inherits the library that sets the clock
 def test_the_key_files_under_the_tpm_open(stored):
     with tempfile.TemporaryDirectory() as directory:
         with tpm.software_tpm(Path(directory) / "tpm", stored / "tpm" / tpm.STATE_FILE):
