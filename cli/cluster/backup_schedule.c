@@ -25,7 +25,9 @@
 #include <systemd/sd-daemon.h>
 #include <unistd.h>
 
-#define DEFAULT_DESTINATION "/var/backups/keymoot"
+#define DEFAULT_PARENT "/var/backups"
+#define DEFAULT_DESTINATION DEFAULT_PARENT "/keymoot"
+#define MARKER_NAME ".keymoot-storage"
 #define DEFAULT_QUORUM 2
 
 /* What has a meaning in systemd's EnvironmentFile, or in a list of patterns. */
@@ -219,21 +221,44 @@ static void put_setting(char **text, const char *name, const char *value, bool r
     *text = result;
 }
 
-/* A backup is needed most when the servers are lost, so only --out can put it on their disk. */
-static enum cli_exit check_default_destination(const struct schedule *job)
+static bool is_on_own_disk(const struct schedule *job, const char *path)
 {
     KM_CLEANUP(local_server_fini) struct local_server server = {0};
 
     (void)local_server_find(job->operator_conf.text, NULL /* cluster */, &server);
-    if (km_file_exists(DEFAULT_DESTINATION) &&
-        !km_file_shares_device(DEFAULT_DESTINATION, job->dir) &&
-        !local_server_shares_disk(&server, DEFAULT_DESTINATION))
-        return CLI_OK;
+    return km_file_shares_device(path, job->dir) || local_server_shares_disk(&server, path);
+}
 
-    return KM_LOG_FAILURE(
-        CLI_CONF, "backups in " DEFAULT_DESTINATION " would be lost with this machine" KM_REMEDY
-                  "mount storage from another site there; or name a directory with --out, "
-                  "and copy them elsewhere yourself");
+/* Creates the directory for the backups, and names it in `*text`. A backup is needed most when the
+ * servers are lost, so only --out can put it on their disk. Other storage gets a file whose absence
+ * tells the timer that it is not mounted. */
+static enum cli_exit set_destination(const struct schedule *job, char **text)
+{
+    const char *existing =
+        km_file_exists(DEFAULT_DESTINATION) ? DEFAULT_DESTINATION : DEFAULT_PARENT;
+    struct km_error error = {0};
+    char destination[PATH_MAX];
+    struct path marker = {};
+
+    if (!job->destination && is_on_own_disk(job, existing))
+        return KM_LOG_FAILURE(
+            CLI_CONF, "backups in " DEFAULT_DESTINATION " would be lost with this machine" KM_REMEDY
+                      "mount storage from another site there; or name a directory with "
+                      "--out, and copy them elsewhere yourself");
+
+    KM_TRY(make_absolute(job->destination ? job->destination : DEFAULT_DESTINATION, destination));
+    if (km_directory_create(destination, &error) != KM_OK)
+        return cli_fail(CLI_FAILED, &error);
+
+    if (!is_on_own_disk(job, destination)) {
+        snprintf(marker.text, sizeof(marker.text), "%s/" MARKER_NAME, destination);
+        if (km_file_write(marker.text, 0600, "", 0, KM_FILE_REPLACE, &error) != KM_OK)
+            return cli_fail(CLI_FAILED, &error);
+    }
+
+    put_setting(text, "DIRECTORY", destination, true /* replaces */);
+    put_setting(text, "MARKER", marker.text, true /* replaces */);
+    return CLI_OK;
 }
 
 static enum cli_exit write_conf(const struct schedule *job)
@@ -241,7 +266,6 @@ static enum cli_exit write_conf(const struct schedule *job)
     const struct path path = path_of(job, "backup.conf");
     KM_CLEANUP(pki_file_close) struct pki_file file = {0};
     struct km_error error = {0};
-    char destination[PATH_MAX];
     char number[16];
 
     enum km_err err = pki_file_open(&file, path.text, &error);
@@ -254,15 +278,8 @@ static enum cli_exit write_conf(const struct schedule *job)
                    : (char *)file.data);
     km_check_allocation(text != NULL);
 
-    if (job->destination || !find_setting(text, "DIRECTORY")) {
-        if (!job->destination)
-            KM_TRY(check_default_destination(job));
-        KM_TRY(
-            make_absolute(job->destination ? job->destination : DEFAULT_DESTINATION, destination));
-        if (km_directory_create(destination, &error) != KM_OK)
-            return cli_fail(CLI_FAILED, &error);
-        put_setting(&text, "DIRECTORY", destination, true /* replaces */);
-    }
+    if (job->destination || !find_setting(text, "DIRECTORY"))
+        KM_TRY(set_destination(job, &text));
 
     put_setting(&text, "CONFIG", job->operator_conf.text, false /* replaces */);
     put_setting(&text, "AUDIT_CONFIG", path_of(job, "admin/auditor.conf").text, false);

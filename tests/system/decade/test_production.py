@@ -84,6 +84,7 @@ class Production(unittest.TestCase):
 
             if step.command.startswith("keymoot doctor"):
                 site.a.shell(COVER_BACKUPS)
+                site.a.shell(f"! systemctl start keymoot-backup && test -z \"$(ls {BACKUPS})\"")
                 self.check_that_the_doctor_lists("a", "would be lost with this machine", "unmount")
                 site.a.shell(f"umount {BACKUPS}")
                 site.a.shell(TAKE_CA_OFFLINE)
@@ -97,7 +98,7 @@ class Production(unittest.TestCase):
         machine = self.site.a
 
         # The directory is on the server's disk, and then missing.
-        for script in COVER_BACKUPS, "mount -t tmpfs none /var/backups":
+        for script in COVER_BACKUPS, "mount --bind /var/own /var/backups":
             machine.shell(script)
             done = machine.follow(GUIDE, "keymoot backup schedule", check=False)
             self.assertIn("would be lost with this machine", done.stderr)
