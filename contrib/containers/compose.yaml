@@ -88,6 +88,23 @@ services:
       - admin:/etc/keymoot/admin:ro
       - master-key:/etc/keymoot/master-key:ro
 
+  # Needs the custodians and a directory; see docs/reference/containers.md.
+  backup:
+    <<: *container
+    profiles: [admin]
+    command: [/usr/libexec/keymoot/scheduled-backup]
+    environment:
+      KEYMOOT: keymoot
+      CONFIG: /etc/keymoot/admin/operator.conf
+      AUDIT_CONFIG: /etc/keymoot/admin/auditor.conf
+      MASTER_KEY: /etc/keymoot/master-key/master.key
+      CUSTODIANS: /etc/keymoot/custodians/*.crt
+      QUORUM: "2"
+      DIRECTORY: /var/backups/keymoot
+    volumes:
+      - admin:/etc/keymoot/admin:ro
+      - master-key:/etc/keymoot/master-key:ro
+
 volumes:
   ca:
   admin:

@@ -8,7 +8,6 @@ import subprocess
 import pytest
 
 from fixture import conda
-from fixture.backup import printed_shares
 from fixture.container import build_archive, without_cgroups
 from fixture.environment import TIMEOUT_S, wait_until
 from fixture.kms import snippet
@@ -68,12 +67,6 @@ keymoot key create data --algorithm aes-256 --config web/client.conf --pin-file 
     --timeout {TIMEOUT_S}
 """
 
-
-BACK_UP = (
-    "keymoot backup create --out /out/monday.kmb --quorum 1 --shares 1 "
-    "--master-key /etc/keymoot/master-key/master.key"
-)
-
 REMOVE_ALL_BUT_THE_CA = """
 podman --url $DOCKER_HOST volume ls --quiet | grep -vx keymoot_ca |
     xargs podman --url $DOCKER_HOST volume rm
@@ -122,6 +115,10 @@ class Compose(ContainerTest):
     def admin(self, script):
         return self.compose(f"run --rm admin sh -ec '{script}'")
 
+    def discard_data(self, name):
+        self.compose(f"rm --stop --force {name} setup")
+        self.shell(f"podman --url $DOCKER_HOST volume rm keymoot_{name}-data")
+
     def check_ids(self, **ids):
         self.check_voters(json.loads(self.admin("keymoot cluster status --json 2>/dev/null")), ids)
 
@@ -130,26 +127,35 @@ class Compose(ContainerTest):
         self.follow("up.sh")
         self.admin(ENROLL)
 
-        (self.directory / "out").mkdir()
-        (self.directory / "out").chmod(0o777)
-        report = self.compose(f"run --rm -T --volume {self.directory}/out:/out admin {BACK_UP}")
+        report = self.follow("compose-back-up.sh", REFERENCE)
+        self.assertRegex(report, r"backed up: +yes")
         self.variables["fingerprint"] = re.search(r"fingerprint: +(\w+)", report)[1]
-        self.shell("cp out/monday.kmb .")
-        (self.directory / "shares").write_text(printed_shares(report))
+        self.shell("cp backups/*.kmb monday.kmb; test -s backups/audit/*.jsonl.gz")
+        for name in "alice", "bob":
+            self.shell(f"keymoot backup share monday.kmb --key-file pki/{name}.key >>shares")
 
         self.compose("down")
         self.shell(REMOVE_ALL_BUT_THE_CA)
         for _ in range(2):
             self.compose("up --detach || true")
         self.assertIn("keys of an earlier cluster", self.compose("logs setup"))
+        self.compose("down --volumes")
 
         review = snippet("compose-review.sh", REFERENCE)
         self.shell(snippet("compose-restore.sh", REFERENCE) + review)
         self.check_ids(a=1, b=4, c=5)
 
-        self.compose("rm --stop --force a c setup")
-        self.shell("podman --url $DOCKER_HOST volume rm keymoot_a-data keymoot_c-data")
-        self.shell(snippet("compose-recover.sh", REFERENCE) + review)
+        # Server c keeps its data at first, with which it cannot join the recovered one.
+        self.discard_data("a")
+        self.shell(snippet("compose-recover.sh", REFERENCE) + review.rpartition("docker")[0])
+        self.compose("run --detach --name stuck setup replace")
+        logs = "podman --url $DOCKER_HOST logs stuck"
+        wait_until(lambda: "give it an empty volume" in self.shell(logs), "replace advises")
+
+        self.shell("podman --url $DOCKER_HOST rm --force stuck")
+        self.discard_data("c")
+        self.compose("up --detach")
+        self.follow("compose-replace.sh")
         self.check_ids(a=6, b=4, c=7)
         self.assertIn("web", self.admin("keymoot token list"))
 
@@ -166,8 +172,7 @@ class Compose(ContainerTest):
         self.compose("down")
         self.follow("up.sh")
 
-        self.compose("rm --stop --force a setup")
-        self.shell("podman --url $DOCKER_HOST volume rm keymoot_a-data")
+        self.discard_data("a")
         self.compose("up --detach")
         wait_until(lambda: "a has lost its volume" in self.compose("logs a"), "server a waits")
 

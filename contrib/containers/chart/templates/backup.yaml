@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 {{- $labels := include "keymoot.labels" (list . "backup") }}
 {{- $backup := .Values.backup }}
-{{- if and (or $backup.claim $backup.custodians) (le (len $backup.custodians) (int $backup.quorum)) }}
+{{- $certificates := $backup.custodians | values | compact | uniq }}
+{{- if and (or $backup.claim $backup.custodians) (le (len $certificates) (int $backup.quorum)) }}
 {{- fail "backup.custodians needs more than backup.quorum, so that one may lose their key; add --set-file backup.custodians.NAME=FILE" }}
 {{- end }}
 {{- if and $backup.custodians (not $backup.claim) }}
