@@ -31,6 +31,9 @@ struct km_version {
     bool awaits_backup;
     bool only_signs;
     struct km_state_name first_name; /* as in kml.Series */
+
+    /* The series has not changed after this log index. Several series share one such value. */
+    uint64_t changed_index;
 };
 
 /* True for the current version, and for an object that was never rotated. */

@@ -19,6 +19,8 @@
 
 #include <string.h>
 
+#define LISTING_SCANS_MAX 3
+
 struct query {
     Kml__Attr storage[KM_ATTRS_MAX];
     Kml__Attr *attrs[KM_ATTRS_MAX]; /* what the store matches */
@@ -92,9 +94,12 @@ static struct km_version version_of(struct km_store *store, const struct km_obje
 /* An application that searches by label must get one key and its certificate, however many versions
  * it has, and none that waits to be erased. */
 static bool is_version_found(const struct km_call *call, const struct query *query,
-                             const struct km_object *object, const struct km_policy_object *facts)
+                             const struct km_object *object, const struct km_policy_object *facts,
+                             struct km_page *page)
 {
     const struct km_version version = version_of(call->service->store, object, facts);
+
+    page->is_torn |= version.changed_index > page->start_index || km_object_is_removed(object);
 
     if (call->in->op_case == KMW__REQUEST__OP_KEY_LIST) {
         const ProtobufCBinaryData series = call->in->key_list->series;
@@ -191,7 +196,7 @@ static bool is_wanted(const Kmw__KeyList *list, const struct km_page *page,
 
 static bool is_match(struct km_call *call, const struct query *query,
                      const struct km_object *object, const Kml__Metadata *metadata,
-                     struct km_omission *omission)
+                     struct km_page *page)
 {
     const struct km_policy_object policy_object = km_policy_object_of(call, object, metadata);
 
@@ -202,12 +207,13 @@ static bool is_match(struct km_call *call, const struct query *query,
     if (call->in->op_case == KMW__REQUEST__OP_OBJECT_FIND && is_hidden_part_of_secret(metadata))
         return false;
     if (km_call_rejects_key(call, metadata) ||
-        !is_version_found(call, query, object, &policy_object))
+        !is_version_found(call, query, object, &policy_object, page))
         return false;
 
     struct km_policy_request request = {.operation = KM_OPERATION_OBJECT_SEE,
                                         .key = &policy_object};
-    if (!km_omission_check(call, omission, &request, query->names_object || query->has_label))
+    if (!km_omission_check(call, &page->omission, &request,
+                           query->names_object || query->has_label))
         return false;
 
     km_call_consult_report_only(call, &request);
@@ -225,7 +231,7 @@ static enum km_flow consider(struct km_call *call, const struct query *query,
         kml__metadata__unpack(&scratch.allocator, object->metadata_len, object->metadata);
     bool is_decoded = metadata != NULL;
     bool matches = is_decoded && (!query->list || is_wanted(query->list, page, object, metadata)) &&
-                   is_match(call, query, object, metadata, &page->omission);
+                   is_match(call, query, object, metadata, page);
 
     km_arena_fini(&scratch);
 
@@ -253,8 +259,8 @@ static enum km_flow consider_all(struct km_call *call, const struct query *query
     return flow;
 }
 
-static enum km_flow scan(struct km_call *call, const struct query *query, const uint8_t *after,
-                         struct km_page *page)
+static enum km_flow scan_once(struct km_call *call, const struct query *query, const uint8_t *after,
+                              struct km_page *page)
 {
     /* Only a shortcut: the policy would hide private objects from this caller anyway. */
     bool skips_private = call->identity->role == KM_ROLE_CLIENT && !km_call_is_user(call);
@@ -277,6 +283,22 @@ static enum km_flow scan(struct km_call *call, const struct query *query, const 
     }
 
     return KM_FLOW_CONTINUE;
+}
+
+/* The store changes during a scan, which may then find two versions of a key current, or none. A
+ * search by label is repeated until that has not happened. A listing is no snapshot anyway, and
+ * must end although some of its keys always change. */
+static enum km_flow scan(struct km_call *call, const struct query *query, const uint8_t *after,
+                         struct km_page *page)
+{
+    for (unsigned n = 1;; n++) {
+        page->start_index = km_store_index(call->service->store);
+        KM_STEP(scan_once(call, query, after, page));
+
+        if (!page->is_torn || (!query->has_label && n == LISTING_SCANS_MAX))
+            return KM_FLOW_CONTINUE;
+        memset(page, 0, sizeof(*page));
+    }
 }
 
 /* A gateway's client creates a new key if it finds none, so nothing may be left out silently. */

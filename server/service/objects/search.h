@@ -18,6 +18,10 @@ struct km_page {
     size_t bytes;
     bool has_more; /* continue after the last object */
     struct km_omission omission;
+
+    /* For km_search: */
+    uint64_t start_index; /* of the store */
+    bool is_torn;         /* the versions of a key have changed since */
 };
 
 /* Appends `object` to a page of at most `max` objects, or sets `has_more` if the page is full.

@@ -5,6 +5,7 @@
  */
 #include "server/store/store_series.h"
 
+#include "common/util/array.h"
 #include "common/util/sha256.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
@@ -83,6 +84,14 @@ bool km_series_is_current(const struct km_state *state, const uint8_t id[KM_ID_L
     return series && series->current == link->number;
 }
 
+/* Ids are random, so their first bytes serve as a hash. */
+static uint64_t *changed_index_of(struct km_state *state, const Kml__Series *series)
+{
+    size_t hash = series->id.len >= 2 ? (size_t)(series->id.data[0] << 8 | series->id.data[1]) : 0;
+
+    return &state->series_indexes[hash % KM_COUNT(state->series_indexes)];
+}
+
 struct km_version km_store_version_of(struct km_store *store, const uint8_t id[KM_ID_LEN])
 {
     struct km_version ret = {.number = 1, .current = 1};
@@ -104,6 +113,7 @@ struct km_version km_store_version_of(struct km_store *store, const uint8_t id[K
         ret.is_prepared = version->is_prepared;
         ret.awaits_backup = version->awaits_backup;
         ret.only_signs = version->only_signs;
+        ret.changed_index = *changed_index_of(store->state, series);
     }
 
     pthread_rwlock_unlock(&store->lock);
@@ -287,6 +297,7 @@ static void remove_series(struct km_state *state, const Kml__Series *series)
 
 void km_series_put(struct km_state *state, Kml__Series *series)
 {
+    *changed_index_of(state, series) = state->index;
     if (km_series_count(series) > 0)
         km_table_put(state, KM_TABLE_SERIES, series->id.data, series->id.len, &series->base);
     else

@@ -76,8 +76,9 @@ struct km_state {
     struct km_tree_node *idle;
     struct km_tree_node *groups;
     size_t n_clients;
-    size_t n_session_halves; /* cached results that contain one */
-    uint64_t obsolete_index; /* see km_store_obsolete_index; not replicated */
+    size_t n_session_halves;       /* cached results that contain one */
+    uint64_t obsolete_index;       /* see km_store_obsolete_index; not replicated */
+    uint64_t series_indexes[1024]; /* see km_version.changed_index; not replicated */
     struct km_sum sum;
     EVP_MD *sha256;
     EVP_MD_CTX *hash;

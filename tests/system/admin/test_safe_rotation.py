@@ -302,6 +302,33 @@ class WrongResults(Case):
 
 
 class Simultaneous(Case):
+    @pytest.mark.regression
+    def test_a_search_by_label_finds_one_version_while_others_are_promoted(self):
+        def promote_each():
+            for version in 5 * list(range(1, 61)):
+                self.assert_ok(self.user.promote(key, version))
+
+        def search(user):
+            counts = set()
+            while not promoting.done():
+                found = user.find(LABEL=b"www", CLASS=ck.CKO_PRIVATE_KEY)
+                counts.add(len(self.assert_ok(found).objects.objects))
+            return counts
+
+        self.start()
+        self.create("www", "--algorithm", "ec-p256")
+        for _ in range(60):
+            key = self.find(b"www", ck.CKO_PRIVATE_KEY)
+            self.assert_ok(self.user.rotate(key, promotes=True, is_selected_by_id=True))
+
+        users = [self.user.clone() for _ in range(3)]
+        with ThreadPoolExecutor(4) as pool:
+            promoting = pool.submit(promote_each)
+            counts = set().union(*pool.map(search, users))
+
+        promoting.result()
+        self.assertEqual(counts, {1})
+
     def test_each_rotation_adds_a_version(self):
         self.start(3)
         agents = [self.agent(n) for n in range(3)]
