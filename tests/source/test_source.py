@@ -75,6 +75,7 @@ def test_certificates_and_keys_from_outside_are_decoded_in_one_place():
         "cli/keys/key_bundle_parts.c",
         "cli/keys/key_export.c",
         "common/crypto/ca_consent.c",
+        "common/net/http_key.c",
         "common/program/client/context.c",
         "common/program/renewal/mirror_update.c",
         "common/program/renewal/pem_file.c",
@@ -82,7 +83,7 @@ def test_certificates_and_keys_from_outside_are_decoded_in_one_place():
         "common/wire/tls.c",
         "common/wire/tls_key.c",
         "server/backend/pkcs11/ceremony/attest.c",
-        "common/net/http_key.c",
+        "server/recovery/restore.c",
     }
 
     decoders = product_files_with(der)

@@ -204,7 +204,9 @@ class Haproxy(Application):
         self.web.shell(f"{variables} KEYMOOT_CONF={self.DIRECTORY}/client.conf {command}")
 
     def start(self, options=""):
-        self.run(f"haproxy -D -f haproxy.cfg -p /run/haproxy.pid {options} 2>>/var/log/haproxy.log")
+        # Debian 13's HAProxy has jemalloc, whose start deadlocks with that of libfaketime.
+        haproxy = "LD_PRELOAD=$LD_PRELOAD:libc.so.6 haproxy -D -f haproxy.cfg -p /run/haproxy.pid"
+        self.run(f"{haproxy} {options} 2>>/var/log/haproxy.log")
 
     def call(self):
         assert self.web.shell("curl -sS --insecure https://192.0.2.10:8443") == "welcome"
