@@ -161,7 +161,7 @@ class Chart(ContainerTest):
                 kubectl -n keymoot logs $pod -c $name --prefix --tail 15 2>/dev/null || true
             done
         done
-        tail -n 15 */kubelet.log
+        tail -n 15 kubernetes/*/kubelet.log
         """
         print(self.shell(script))
 
