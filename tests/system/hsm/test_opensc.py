@@ -19,13 +19,14 @@ LIBRARY = f"/usr/lib/{sysconfig.get_config_var('MULTIARCH')}/opensc-pkcs11.so"
 PIN = "648219"
 
 # pcscd has a fixed directory in /run, and its virtual reader listens on all addresses, so it gets
-# namespaces of its own. Without the CCID driver, it touches no real reader.
+# namespaces of its own. Without the CCID driver, it touches no real reader. Debian 13's pcscd would
+# ask polkit, which does not run there.
 START_READER = """
 ip link set lo up
 mount --bind "$0" /run
 mount -t tmpfs none /usr/lib/pcsc/drivers/ifd-ccid.bundle
 "$@" &
-exec pcscd --foreground --config /etc/reader.conf.d/vpcd
+exec pcscd --foreground --config /etc/reader.conf.d/vpcd $(pcscd --help | grep -o .-disable-polkit)
 """
 
 

@@ -207,7 +207,7 @@ class Fetching(IssuerCase):
         check(self.publish(keys_url=elsewhere.site.url), "certificate")
         issuer = self.publish()
         issuer.site.settings["keys_url"] = issuer.site.url.replace("127.0.0.1", "localhost")
-        check(issuer, "host name")
+        check(issuer, "subject name")
 
         self.assertEqual(elsewhere.site.requests, [])
         self.assert_admitted(good)
