@@ -81,6 +81,7 @@ class Card:
         self._tries_left = PIN_TRIES
         self._pin = pin
         self._files = {DEVICE_CERTIFICATE: _certificate(b"UTTEST0000100000", b"\xff" * 128)}
+        self._files[KEY_PREFIX + b"\0"] = b""  # the device's own key, which OpenSC 0.26 hides
         self.reset()
 
     def reset(self) -> None:

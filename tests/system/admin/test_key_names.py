@@ -52,6 +52,7 @@ class Names(Case):
                 self.assertIn("would no longer find the key's certificate", refusal)
                 self.assert_finds(renewed, LABEL=alias.encode())
 
+    @pytest.mark.no_sanitizer
     @pytest.mark.program("keytool")
     def test_java_finds_its_alias_after_a_rotation(self):
         settings = self.file("java.cfg", f"name = keymoot\nlibrary = {MODULE}\n")

@@ -167,7 +167,9 @@ class Programs(RoundTripTest):
 
         self.start()
         self.fill(40)
-        self.assert_at_most(80 + 7, list_token)
+
+        # GnuTLS 3.7 searches twice for each key, and 3.8 three times.
+        self.assert_at_most(3 * 40 + 7, list_token)
 
     @pytest.mark.program("pkcs11-tool")
     def test_pkcs11_tool_signs_with_one_search_and_reads_no_object_again(self):

@@ -205,7 +205,8 @@ class Haproxy(Application):
 
     def start(self, options=""):
         # Debian 13's HAProxy has jemalloc, whose start deadlocks with that of libfaketime.
-        haproxy = "LD_PRELOAD=$LD_PRELOAD:libc.so.6 haproxy -D -f haproxy.cfg -p /run/haproxy.pid"
+        self.web.shell("mkdir -p stubs && ln -sf /usr/lib/*/libdl.so.2 stubs/libjemalloc.so.2")
+        haproxy = "LD_LIBRARY_PATH=$PWD/stubs haproxy -D -f haproxy.cfg -p /run/haproxy.pid"
         self.run(f"{haproxy} {options} 2>>/var/log/haproxy.log")
 
     def call(self):
