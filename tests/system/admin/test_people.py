@@ -193,6 +193,7 @@ class People(BootstrapTest):
         out = "--out own.kmb --quorum 1 --shares 1"
         self.output("some-operator", f"keymoot backup create {out} --no-master-key")
 
+    @pytest.mark.no_sanitizer  # the provider loads its library with RTLD_DEEPBIND
     @pytest.mark.program("softhsm2-util", "pkcs11-tool")
     def test_an_administrators_key_can_be_in_a_token(self):
         card = self.home("card")

@@ -211,6 +211,7 @@ class FrontEnds(UndoTest):
         self.assertEqual(client.call("GET", old), before)
 
 
+@pytest.mark.no_sanitizer
 @pytest.mark.program("keytool")
 class Java(UndoTest):
     def keytool(self, *arguments):
