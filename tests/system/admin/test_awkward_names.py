@@ -12,7 +12,7 @@ import pytest
 from fixture import BUILD, SO_PIN, USER_PIN, ClusterTest, ck, made, wait_until
 from fixture.agent import Agent, encode, write_private
 from fixture.backup import take_backup
-from fixture.child import MODULE
+from fixture.child import MODULE, tool_environment
 from fixture.environment import TIMEOUT_S
 from fixture.kmip import Gateway
 from fixture.terminal import Terminal
@@ -137,7 +137,9 @@ class AwkwardNames(Case):
         self.assertIn(f";object={quote(label, safe='')};", uri)
         self.assertEqual(self.keymoot("key list --json", uri)["keys"], [row])
         p11tool = f"p11tool --provider {MODULE} --login --set-pin '{USER_PIN.decode()}' --list-all"
-        found = re.findall(r"\tID: (.*)", self.execute("bash", "-c", f"{p11tool} '{uri}'"))
+        variables = " ".join(map("=".join, tool_environment().items()))
+        listing = self.execute("bash", "-c", f"{variables} {p11tool} '{uri}'")
+        found = re.findall(r"\tID: (.*)", listing)
         self.assertEqual(found, [bytes.fromhex(row["id"]).hex(":")])
 
         self.keymoot("certificate import {}", self.certify(key))
