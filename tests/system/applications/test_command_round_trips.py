@@ -33,11 +33,12 @@ class CommandRoundTrips(RoundTripTest):
         self.keymoot("key create cipher --algorithm aes-256")
         self.assert_ok(self.user.put_secret("few/a", b"value"))
 
-    def keymoot(self, line):
+    def keymoot(self, line, config=None):
         """`@` stands for the cluster's directory."""
         words = line.replace("@", f"{self.cluster.directory}/").split()
         options = "--token", "shared", "--pin-file", self.pin_file
-        return self.cluster.run(*words, *options, config=self.cluster.directory / "client.conf")
+        config = config or self.cluster.directory / "client.conf"
+        return self.cluster.run(*words, *options, config=config)
 
     def test_a_short_command_sends_a_few_requests_and_gets_no_other_objects(self):
         def fill(first):
@@ -68,13 +69,18 @@ class CommandRoundTrips(RoundTripTest):
             "key show signer": 5,
             "key destroy signer --yes": 9,
         }.items():
-            before, n_bytes = self.cluster.count_requests(), self.links[0].n_bytes
-            self.keymoot(line)
-            n_bytes = self.links[0].n_bytes - n_bytes
+            # Behind the forwarder, a late request is sent to the server's own address too.
+            before = self.cluster.count_requests()
+            self.keymoot(line, self.cluster.config("client/app"))
 
             # The lookup or registration inside the login takes no round trip of its own.
             sent = self.cluster.count_requests() - before
             count = sent.total() - SERVER_LIST - (not line.startswith(("decrypt", "secret get")))
+
+            again = line.replace("--out @", "--out @2").replace("destroy signer", "destroy cipher")
+            n_bytes = self.links[0].n_bytes
+            self.keymoot(again)
+            n_bytes = self.links[0].n_bytes - n_bytes
 
             if count > n_requests or n_bytes > 30000:
                 excesses[line] = sent, n_bytes

@@ -178,7 +178,7 @@ class Programs(RoundTripTest):
         options = "--token-label", "shared", "--label", "0", "-m", "ECDSA-SHA256", "-i", __file__
         before = self.cluster.count_requests()
 
-        done = run_pkcs11_tool(self.application.config, "--sign", *options)
+        done = run_pkcs11_tool(self.cluster.config("client/app"), "--sign", *options)
         self.assertEqual(done.returncode, 0, done.stderr)
 
         # The client library adds its checks of the servers. A slow machine lists the tokens again.
