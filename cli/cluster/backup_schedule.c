@@ -221,17 +221,16 @@ static void put_setting(char **text, const char *name, const char *value, bool r
     *text = result;
 }
 
-static bool is_on_own_disk(const struct schedule *job, const char *path)
+static bool is_on_own_disk(const struct schedule *job, const struct local_server *server,
+                           const char *path)
 {
-    KM_CLEANUP(local_server_fini) struct local_server server = {0};
-
-    (void)local_server_find(job->operator_conf.text, NULL /* cluster */, &server);
-    return km_file_shares_device(path, job->dir) || local_server_shares_disk(&server, path);
+    return km_file_shares_device(path, job->dir) || local_server_shares_disk(server, path);
 }
 
-/* Creates the directory for the backups, and names it in `*text`. A backup is needed most when the
- * servers are lost, so only --out can put it on their disk. Other storage gets a file whose absence
- * tells the timer that it is not mounted. */
+/* Creates the directory for the backups, and sets DIRECTORY and MARKER in `*text`, which is the
+ * content of backup.conf. A backup is needed most when the servers are lost, so only --out can put
+ * it on their disk. Other storage gets a file whose absence tells the timer that it is not mounted.
+ */
 static enum cli_exit set_destination(const struct schedule *job, char **text)
 {
     const char *existing =
@@ -239,8 +238,10 @@ static enum cli_exit set_destination(const struct schedule *job, char **text)
     struct km_error error = {0};
     char destination[PATH_MAX];
     struct path marker = {};
+    KM_CLEANUP(local_server_fini) struct local_server server = {0};
 
-    if (!job->destination && is_on_own_disk(job, existing))
+    (void)local_server_find(job->operator_conf.text, NULL /* cluster */, &server);
+    if (!job->destination && is_on_own_disk(job, &server, existing))
         return KM_LOG_FAILURE(
             CLI_CONF, "backups in " DEFAULT_DESTINATION " would be lost with this machine" KM_REMEDY
                       "mount storage from another site there; or name a directory with "
@@ -250,7 +251,7 @@ static enum cli_exit set_destination(const struct schedule *job, char **text)
     if (km_directory_create(destination, &error) != KM_OK)
         return cli_fail(CLI_FAILED, &error);
 
-    if (!is_on_own_disk(job, destination)) {
+    if (!is_on_own_disk(job, &server, destination)) {
         snprintf(marker.text, sizeof(marker.text), "%s/" MARKER_NAME, destination);
         if (km_file_write(marker.text, 0600, "", 0, KM_FILE_REPLACE, &error) != KM_OK)
             return cli_fail(CLI_FAILED, &error);

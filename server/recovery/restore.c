@@ -62,7 +62,8 @@ static void print_result(struct km_restore_job *job, bool is_repeat)
              km_utc_format_readable(job->backup.header->time_ms, time));
 }
 
-/* Nobody would talk to such a server, not even to open the cluster. */
+/* Fails if the backup lists this server's TLS key as revoked. Clients refuse such a key, so not
+ * even `keymoot cluster review` could reach the restored server. */
 static enum km_err check_not_revoked(const struct km_restore_job *job)
 {
     KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new_file(job->conf->certificate, "re");
