@@ -169,7 +169,8 @@ class Programs(RoundTripTest):
         self.fill(40)
 
         # GnuTLS 3.7 searches twice for each key, and 3.8 three times.
-        self.assert_at_most(3 * 40 + 7, list_token)
+        n_searches = 2 if b"p11tool 3.7." in self.output_of("p11tool", "--version") else 3
+        self.assert_at_most(n_searches * 40 + 7, list_token)
 
     @pytest.mark.program("pkcs11-tool")
     def test_pkcs11_tool_signs_with_one_search_and_reads_no_object_again(self):
