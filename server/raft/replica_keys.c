@@ -16,7 +16,6 @@
 #include "common/util/bytes.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
-#include "common/wire/revocation.h"
 #include "server/raft/io_private.h"
 
 #include <stdlib.h>
@@ -89,12 +88,8 @@ static void install(struct km_replica *replica, Kml__ClusterState *cluster)
     km_member_keys_get_tls(replica, replica->conf.id, replica->keys.own_tls_key);
     pthread_mutex_unlock(&replica->lock);
 
-    for (size_t i = 0; i < cluster->n_servers; i++) {
-        const Kml__ServerRecord *record = cluster->servers[i];
-
-        if (record->is_removed && km_revoke(record->name, record->tls_keys) != KM_OK)
-            km_replica_fatal(replica, "out of memory for revoked keys");
-    }
+    if (km_revoke_removed_servers(cluster) != KM_OK)
+        km_replica_fatal(replica, "out of memory for revoked keys");
 
     publish_history(replica, cluster);
 }

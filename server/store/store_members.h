@@ -20,6 +20,9 @@ bool km_store_history(struct km_store *store, uint8_t ret[KM_HISTORY_LEN]);
 /* Returns the record of the present or removed member `id`, borrowed from `cluster`, or NULL. */
 const Kml__ServerRecord *km_server_record(const Kml__ClusterState *cluster, uint64_t id);
 
+/* Calls km_revoke for the TLS keys of each removed server in `cluster`. Errors: KM_ERR_NOMEM. */
+enum km_err km_revoke_removed_servers(const Kml__ClusterState *cluster) KM_CHECKED;
+
 /* Returns the current address string of member `id`: `initial`, which is the one in the Raft
  * configuration, or that of its last move, borrowed from `cluster`. */
 const char *km_server_address(const Kml__ClusterState *cluster, uint64_t id, const char *initial);

@@ -9,6 +9,7 @@
 
 #include "common/util/try.h"
 #include "common/wire/message.h"
+#include "common/wire/revocation.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/store/cluster/cluster.h"
 
@@ -83,6 +84,14 @@ const Kml__ServerRecord *km_server_record(const Kml__ClusterState *cluster, uint
         if (cluster->servers[i]->id == id)
             return cluster->servers[i];
     return NULL;
+}
+
+enum km_err km_revoke_removed_servers(const Kml__ClusterState *cluster)
+{
+    for (size_t i = 0; i < cluster->n_servers; i++)
+        if (cluster->servers[i]->is_removed)
+            KM_TRY(km_revoke(cluster->servers[i]->name, cluster->servers[i]->tls_keys));
+    return KM_OK;
 }
 
 /* A member inherits the keys that its name had before a restore, so that its removal revokes them
