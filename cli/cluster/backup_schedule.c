@@ -25,8 +25,7 @@
 #include <systemd/sd-daemon.h>
 #include <unistd.h>
 
-#define DEFAULT_PARENT "/var/backups"
-#define DEFAULT_DESTINATION DEFAULT_PARENT "/keymoot"
+#define DEFAULT_DESTINATION "/var/backups/keymoot"
 #define MARKER_NAME ".keymoot-storage"
 #define DEFAULT_QUORUM 2
 
@@ -40,19 +39,27 @@ struct path {
 struct schedule {
     /* The options: */
     const char *given_dir;
-    const char *destination;
+    const char *out;
     unsigned keep;
 
     char dir[PATH_MAX]; /* absolute */
     struct path operator_conf;
     struct km_policy *policy;
     struct identity_list identities;
+
+    struct path conf_path; /* of backup.conf */
+    struct pki_file conf;
+    char *text;                 /* its new content */
+    char destination[PATH_MAX]; /* absolute; empty if backup.conf keeps its directory */
+    bool is_on_own_disk;
 };
 
 static void schedule_fini(struct schedule *job)
 {
     identity_list_fini(&job->identities);
     km_policy_free(job->policy);
+    pki_file_close(&job->conf);
+    free(job->text);
 }
 
 static struct path path_of(const struct schedule *job, const char *name)
@@ -221,81 +228,86 @@ static void put_setting(char **text, const char *name, const char *value, bool r
     *text = result;
 }
 
-static bool is_on_own_disk(const struct schedule *job, const struct local_server *server,
-                           const char *path)
+static enum cli_exit read_conf(struct schedule *job)
 {
-    return km_file_shares_device(path, job->dir) || local_server_shares_disk(server, path);
+    struct km_error error = {0};
+
+    job->conf_path = path_of(job, "backup.conf");
+
+    enum km_err err = pki_file_open(&job->conf, job->conf_path.text, &error);
+    if (err && err != KM_ERR_NOT_FOUND)
+        return cli_fail(CLI_FAILED, &error);
+
+    job->text = strdup(err ? "# Written by `keymoot backup schedule`; see keymoot-backup.conf(5).\n"
+                           : (char *)job->conf.data);
+    km_check_allocation(job->text != NULL);
+    return CLI_OK;
 }
 
-/* Creates the directory for the backups, and sets DIRECTORY and MARKER in `*text`, which is the
- * content of backup.conf. A backup is needed most when the servers are lost, so only --out can put
- * it on their disk. Other storage gets a file whose absence tells the timer that it is not mounted.
- */
-static enum cli_exit set_destination(const struct schedule *job, char **text)
+/* A backup is needed most when the servers are lost, so only --out can put it on their disk. A
+ * directory that had a marker is more likely to lack its mount than to be meant for that disk. */
+static enum cli_exit choose_destination(struct schedule *job)
 {
-    const char *existing =
-        km_file_exists(DEFAULT_DESTINATION) ? DEFAULT_DESTINATION : DEFAULT_PARENT;
-    struct km_error error = {0};
-    char destination[PATH_MAX];
-    struct path marker = {};
-    KM_CLEANUP(local_server_fini) struct local_server server = {0};
+    const char *marker = find_setting(job->text, "MARKER");
 
-    (void)local_server_find(job->operator_conf.text, NULL /* cluster */, &server);
-    if (!job->destination && is_on_own_disk(job, &server, existing))
+    if (!job->out && find_setting(job->text, "DIRECTORY"))
+        return CLI_OK;
+
+    KM_TRY(make_absolute(job->out ? job->out : DEFAULT_DESTINATION, job->destination));
+    job->is_on_own_disk = local_server_machine_holds(job->dir, job->destination);
+
+    if (job->is_on_own_disk && !job->out)
         return KM_LOG_FAILURE(
             CLI_CONF, "backups in " DEFAULT_DESTINATION " would be lost with this machine" KM_REMEDY
                       "mount storage from another site there; or name a directory with "
                       "--out, and copy them elsewhere yourself");
-
-    KM_TRY(make_absolute(job->destination ? job->destination : DEFAULT_DESTINATION, destination));
-    if (km_directory_create(destination, &error) != KM_OK)
-        return cli_fail(CLI_FAILED, &error);
-
-    if (!is_on_own_disk(job, &server, destination)) {
-        snprintf(marker.text, sizeof(marker.text), "%s/" MARKER_NAME, destination);
-        if (km_file_write(marker.text, 0600, "", 0, KM_FILE_REPLACE, &error) != KM_OK)
-            return cli_fail(CLI_FAILED, &error);
-    }
-
-    put_setting(text, "DIRECTORY", destination, true /* replaces */);
-    put_setting(text, "MARKER", marker.text, true /* replaces */);
+    if (job->is_on_own_disk && marker && strcspn(marker, "\r\n") > strlen("MARKER="))
+        return KM_LOG_FAILURE(CLI_CONF,
+                              "backups in %s would be lost with this machine, unlike the earlier "
+                              "ones" KM_REMEDY
+                              "mount their storage; or, to use this disk, remove MARKER from %s",
+                              job->destination, job->conf_path.text);
     return CLI_OK;
 }
 
-static enum cli_exit write_conf(const struct schedule *job)
+/* Other storage gets a file whose absence tells the timer that it is not mounted. */
+static enum km_err create_destination(struct schedule *job, struct km_error *error)
 {
-    const struct path path = path_of(job, "backup.conf");
-    KM_CLEANUP(pki_file_close) struct pki_file file = {0};
+    struct path marker = {};
+
+    KM_TRY(km_directory_create(job->destination, error));
+    if (!job->is_on_own_disk) {
+        snprintf(marker.text, sizeof(marker.text), "%s/" MARKER_NAME, job->destination);
+        KM_TRY(km_file_write(marker.text, 0600, "", 0, KM_FILE_REPLACE, error));
+    }
+
+    put_setting(&job->text, "DIRECTORY", job->destination, true /* replaces */);
+    put_setting(&job->text, "MARKER", marker.text, true /* replaces */);
+    return KM_OK;
+}
+
+static enum cli_exit write_conf(struct schedule *job)
+{
     struct km_error error = {0};
     char number[16];
 
-    enum km_err err = pki_file_open(&file, path.text, &error);
-    if (err && err != KM_ERR_NOT_FOUND)
+    if (job->destination[0] != '\0' && create_destination(job, &error) != KM_OK)
         return cli_fail(CLI_FAILED, &error);
 
-    KM_CLEANUP(km_freep)
-    char *text =
-        strdup(err ? "# Written by `keymoot backup schedule`; see keymoot-backup.conf(5).\n"
-                   : (char *)file.data);
-    km_check_allocation(text != NULL);
-
-    if (job->destination || !find_setting(text, "DIRECTORY"))
-        KM_TRY(set_destination(job, &text));
-
-    put_setting(&text, "CONFIG", job->operator_conf.text, false /* replaces */);
-    put_setting(&text, "AUDIT_CONFIG", path_of(job, "admin/auditor.conf").text, false);
-    put_setting(&text, "CUSTODIANS", path_of(job, "custodians/*.crt").text, false);
+    put_setting(&job->text, "CONFIG", job->operator_conf.text, false /* replaces */);
+    put_setting(&job->text, "AUDIT_CONFIG", path_of(job, "admin/auditor.conf").text, false);
+    put_setting(&job->text, "CUSTODIANS", path_of(job, "custodians/*.crt").text, false);
     snprintf(number, sizeof(number), "%u", quorum_of(job));
-    put_setting(&text, "QUORUM", number, false /* replaces */);
+    put_setting(&job->text, "QUORUM", number, false /* replaces */);
     snprintf(number, sizeof(number), "%u", job->keep);
     if (job->keep > 0)
-        put_setting(&text, "KEEP", number, true /* replaces */);
+        put_setting(&job->text, "KEEP", number, true /* replaces */);
 
-    if (pki_file_write(&file, 0644, km_text_bytes(text), &error) != KM_OK)
+    if (pki_file_write(&job->conf, 0644, km_text_bytes(job->text), &error) != KM_OK)
         return cli_fail(CLI_FAILED, &error);
 
-    km_result_set("config=%s", path.text);
-    km_print(stdout, "The settings are in %s.\n", path.text);
+    km_result_set("config=%s", job->conf_path.text);
+    km_print(stdout, "The settings are in %s.\n", job->conf_path.text);
     return CLI_OK;
 }
 
@@ -313,6 +325,14 @@ static enum cli_exit check_identity(const struct schedule *job, const char *role
                           "%s does not exist" KM_REMEDY
                           "invite an %s for this server, and run `keymoot enroll --dir %s`",
                           path_of(job, name).text, role, path_of(job, "admin").text);
+}
+
+static enum cli_exit write_files(struct schedule *job)
+{
+    KM_TRY(read_conf(job));
+    KM_TRY(choose_destination(job));
+    KM_TRY(choose_custodians(job));
+    return write_conf(job);
 }
 
 static enum cli_exit start(const struct schedule *job)
@@ -346,7 +366,7 @@ enum cli_exit cli_backup_schedule(void)
     static struct schedule settings = {.given_dir = CLI_CONF_DIR}; /* cli_options borrows from it */
     struct schedule *job = &settings;
     const struct km_option options[] = {
-        {"out", KM_OPT_PATH, &job->destination, "DIR",
+        {"out", KM_OPT_PATH, &job->out, "DIR",
          .help = "where to write the backups and exports (default: " DEFAULT_DESTINATION
                  ", which must be on other storage than the server)"},
         {"keep", KM_OPT_NUMBER, &job->keep, "N", .help = "backups to keep (default: all)", .min = 1,
@@ -371,9 +391,7 @@ enum cli_exit cli_backup_schedule(void)
     job->operator_conf = path_of(job, "admin/operator.conf");
     cli_options.config = job->operator_conf.text;
 
-    enum cli_exit code = choose_custodians(job);
-    if (code == CLI_OK)
-        code = write_conf(job);
+    enum cli_exit code = write_files(job);
 
     schedule_fini(job);
     return code == CLI_OK ? start(job) : code;

@@ -7,6 +7,7 @@
 #include "cli/doctor/doctor.h"
 
 #include "cli/cluster/custodian.h"
+#include "cli/pki/local_server.h"
 #include "common/util/file.h"
 #include "common/util/quote.h"
 
@@ -113,10 +114,8 @@ void doctor_check_backup_timer(struct doctor *doctor)
         doctor_remedy(doctor, "run `systemctl enable --now keymoot-backup.timer`");
     }
 
-    const char *data_dir = doctor->views[DOCTOR_SERVER].data_dir;
     if (doctor->is_production && settings.directory &&
-        ((data_dir && km_file_shares_device(settings.directory, data_dir)) ||
-         km_file_shares_device(settings.directory, conf))) {
+        local_server_machine_holds(doctor->dir, settings.directory)) {
         doctor_add(doctor, DOCTOR_WARNING, "the backups in %s would be lost with this machine",
                    settings.directory);
         doctor_remedy(doctor, "mount storage from another site there, and move them to it");

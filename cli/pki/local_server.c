@@ -7,8 +7,10 @@
 
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/seal/secret_source.h"
 
+#include <libgen.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -72,4 +74,20 @@ bool local_server_shares_disk(const struct local_server *server, const char *pat
         return false;
     return km_file_shares_device(path, server->conf.data_dir) ||
            (km_source_path(server->conf.master_key, key) && km_file_shares_device(path, key));
+}
+
+bool local_server_machine_holds(const char *conf_dir, const char *path)
+{
+    KM_CLEANUP(local_server_fini) struct local_server server = {};
+    char near[PATH_MAX + 16];
+    char buffer[PATH_MAX];
+    char *existing = buffer;
+
+    snprintf(buffer, sizeof(buffer), "%s", path);
+    while (!km_file_exists(existing) && strlen(existing) > 1)
+        existing = dirname(existing);
+
+    snprintf(near, sizeof(near), "%s/server.conf", conf_dir);
+    (void)local_server_find(near, NULL /* cluster */, &server);
+    return km_file_shares_device(existing, conf_dir) || local_server_shares_disk(&server, existing);
 }

@@ -27,5 +27,9 @@ bool local_server_find(const char *near, const char *cluster, struct local_serve
  * the data of a server that was found. */
 bool local_server_shares_disk(const struct local_server *server, const char *path);
 
+/* True if the absolute `path`, or else its nearest existing parent, shares a file system with the
+ * directory `conf_dir`, or with the master key or the data of the server that is set up there. */
+bool local_server_machine_holds(const char *conf_dir, const char *path);
+
 /* Frees the members. */
 void local_server_fini(struct local_server *server);

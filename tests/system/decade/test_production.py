@@ -83,10 +83,7 @@ class Production(unittest.TestCase):
                 self.check_that_the_servers_own_disk_is_refused()
 
             if step.command.startswith("keymoot doctor"):
-                site.a.shell(COVER_BACKUPS)
-                site.a.shell(f"! systemctl start keymoot-backup && test -z \"$(ls {BACKUPS})\"")
-                self.check_that_the_doctor_lists("a", "would be lost with this machine", "unmount")
-                site.a.shell(f"umount {BACKUPS}")
+                self.check_that_unmounted_storage_is_refused()
                 site.a.shell(TAKE_CA_OFFLINE)
                 for server in site.servers:
                     server.shell(f"mv hsm.so-pin /mnt/{server.name}.so-pin")
@@ -102,7 +99,19 @@ class Production(unittest.TestCase):
             machine.shell(script)
             done = machine.follow(GUIDE, "keymoot backup schedule", check=False)
             self.assertIn("would be lost with this machine", done.stderr)
+            self.assertEqual(done.stdout, "")
             machine.shell(f"test ! -e /etc/keymoot/backup.conf && umount {script.split()[-1]}")
+
+    def check_that_unmounted_storage_is_refused(self):
+        machine = self.site.a
+        machine.shell(COVER_BACKUPS)
+
+        again = "keymoot backup schedule"
+        done = machine.follow(GUIDE, again, options=f"--out {BACKUPS}", check=False)
+        self.assertIn("mount their storage", " ".join(done.stderr.split()))
+        machine.shell(f"! systemctl start keymoot-backup && test -z \"$(ls {BACKUPS})\"")
+        self.check_that_the_doctor_lists("a", "would be lost with this machine", "unmount")
+        machine.shell(f"umount {BACKUPS}")
 
     def check_that_the_doctor_lists(self, host, *texts):
         report = self.site.machines[host].follow(GUIDE, "keymoot doctor --production", check=False)
