@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from fixture import ck, wait_until
 from fixture.agent import Agent, encode
-from fixture.forwarder import Forwarder
+from fixture.forwarder import forward_advertised
 
 from .test_round_trips import RoundTripTest
 
@@ -17,8 +17,8 @@ TYPES = {"aes": "aes256-gcm96", "ec": "ecdsa-p256", "mac": "hmac", "rsa": "rsa-3
 class AgentRoundTrips(RoundTripTest):
     def start(self, *keys):
         self.cluster = cluster = self.start_cluster()
+        self.links = forward_advertised(self, cluster)
         self.user = cluster.new_token("db")
-        self.links = [self.enterContext(Forwarder(cluster, cluster.servers[0]))]
         before = cluster.count_requests()
         self.agent = Agent(self, cluster, cluster.directory / "client.conf").start()
 
@@ -38,19 +38,9 @@ class AgentRoundTrips(RoundTripTest):
     def within(self, limit, method, path, **body):
         """Returns the data of a request that must take at most `limit` round trips."""
         data = []
-
-        def request():
-            data.append(self.agent.data(method, f"db/{path}", body or None))
-
-        self.assert_cost(limit, lambda: self.count(request), path)
-        return data[-1]
-
-    def assert_cost(self, limit, measure, name):
-        """If a reply is late, the agent sends the request to the server's own address too."""
-        costs = [measure()]
-        while costs[-1] > limit and len(costs) < 3:
-            costs.append(measure())
-        self.assertLessEqual(costs[-1], limit, (name, costs))
+        count = self.count(lambda: data.append(self.agent.data(method, f"db/{path}", body or None)))
+        self.assertLessEqual(count, limit, path)
+        return data[0]
 
     def batch(self, limit, path, items, **body):
         return self.within(limit, "POST", path, batch_input=items, **body)["batch_results"]
@@ -128,20 +118,18 @@ class AgentRoundTrips(RoundTripTest):
         self.batch(3, "sign/rsa", [{"input": text} for text in texts[:30]])
 
     def test_a_key_with_many_versions_takes_a_few(self):
-        def rotate():
-            """On a slow machine, the agent also asks for the progress of the key's generation."""
-            before = self.cluster.count_requests()
-            self.post("keys/ec/rotate")
-            sent = self.cluster.count_requests() - before
-            return sent.total() - sent["progress"]
-
         self.start("ec")
-        for _ in range(29):
+        for _ in range(28):
             self.post("keys/ec/rotate")
+
+        # On a slow machine, the agent also asks for the progress of the key's generation.
+        before = self.cluster.count_requests()
+        self.post("keys/ec/rotate")
+        sent = self.cluster.count_requests() - before
+        self.assertLessEqual(sent.total() - sent["progress"], 6, sent)
 
         versions = self.within(3, "GET", "keys/ec")["keys"]
         self.assertEqual(len({version["public_key"] for version in versions.values()}), 30)
-        self.assert_cost(6, rotate, "a rotation")
 
     def test_a_directory_is_listed_without_the_other_secrets(self):
         def fill(first):

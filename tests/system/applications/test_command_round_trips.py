@@ -12,7 +12,7 @@ import pytest
 from fixture import BUILD, USER_PIN, wait_until
 from fixture.agent import write_private
 from fixture.application import run_pkcs11_tool
-from fixture.forwarder import Forwarder
+from fixture.forwarder import forward_advertised
 
 from .test_round_trips import RoundTripTest
 
@@ -23,8 +23,8 @@ SERVER_LIST = 1
 class CommandRoundTrips(RoundTripTest):
     def start(self, size):
         self.cluster = cluster = self.start_cluster(size)
+        self.links = forward_advertised(self, cluster)
         self.user = cluster.new_token()
-        self.links = [self.enterContext(Forwarder(cluster, server)) for server in cluster.servers]
         self.pin_file = cluster.directory / "user-pin"
         write_private(self.pin_file, USER_PIN)
         (cluster.directory / "text").write_text("a text")
@@ -33,12 +33,11 @@ class CommandRoundTrips(RoundTripTest):
         self.keymoot("key create cipher --algorithm aes-256")
         self.assert_ok(self.user.put_secret("few/a", b"value"))
 
-    def keymoot(self, line, config=None):
+    def keymoot(self, line):
         """`@` stands for the cluster's directory."""
         words = line.replace("@", f"{self.cluster.directory}/").split()
         options = "--token", "shared", "--pin-file", self.pin_file
-        config = config or self.cluster.directory / "client.conf"
-        return self.cluster.run(*words, *options, config=config)
+        return self.cluster.run(*words, *options, config=self.cluster.directory / "client.conf")
 
     def test_a_short_command_sends_a_few_requests_and_gets_no_other_objects(self):
         def fill(first):
@@ -69,18 +68,13 @@ class CommandRoundTrips(RoundTripTest):
             "key show signer": 5,
             "key destroy signer --yes": 9,
         }.items():
-            # Behind the forwarder, a late request is sent to the server's own address too.
-            before = self.cluster.count_requests()
-            self.keymoot(line, self.cluster.config("client/app"))
+            before, n_bytes = self.cluster.count_requests(), self.links[0].n_bytes
+            self.keymoot(line)
+            n_bytes = self.links[0].n_bytes - n_bytes
 
             # The lookup or registration inside the login takes no round trip of its own.
             sent = self.cluster.count_requests() - before
             count = sent.total() - SERVER_LIST - (not line.startswith(("decrypt", "secret get")))
-
-            again = line.replace("--out @", "--out @2").replace("destroy signer", "destroy cipher")
-            n_bytes = self.links[0].n_bytes
-            self.keymoot(again)
-            n_bytes = self.links[0].n_bytes - n_bytes
 
             if count > n_requests or n_bytes > 30000:
                 excesses[line] = sent, n_bytes

@@ -19,7 +19,7 @@ from fixture.application import Application, run_pkcs11_tool
 from fixture.child import MODULE
 from fixture.client import USER_PIN
 from fixture.environment import TIMEOUT_S
-from fixture.forwarder import Forwarder
+from fixture.forwarder import forward_advertised
 
 from .programs import JAVA
 from .repeated_calls import CHAINED, MACS, RepeatedCalls
@@ -62,11 +62,8 @@ class RepeatingApplication(Application):
 class RoundTripTest(ClusterTest):
     def start(self, size=1, round_trip_ms=0, settings=""):
         self.cluster = cluster = self.start_cluster(size)
+        self.links = forward_advertised(self, cluster, round_trip_ms)
         self.user = cluster.new_token()
-        self.links = [
-            self.enterContext(Forwarder(cluster, server, round_trip_ms))
-            for server in cluster.servers
-        ]
 
         self.application = RepeatingApplication(cluster, settings=settings)
         self.addCleanup(self.application.close)
@@ -179,7 +176,7 @@ class Programs(RoundTripTest):
         options = "--token-label", "shared", "--label", "0", "-m", "ECDSA-SHA256", "-i", __file__
         before = self.cluster.count_requests()
 
-        done = run_pkcs11_tool(self.cluster.config("client/app"), "--sign", *options)
+        done = run_pkcs11_tool(self.application.config, "--sign", *options)
         self.assertEqual(done.returncode, 0, done.stderr)
 
         # The client library adds its checks of the servers. A slow machine lists the tokens again.
@@ -264,11 +261,14 @@ class LongMessages(RoundTripTest):
         self.start(size=3, round_trip_ms=30, settings=PATIENT)
         self.application.run("import-key sensitive")
 
+        # The module also checks the other servers, so only their bytes count.
+        links, self.links = self.links, self.links[:1]
+
         # The last is the longest request of the module.
         for name, mib, aad_mib in ("AES_GCM", 16, 0), ("AES_CBC", 16, 0), ("AES_GCM", 64, 1):
-            before = sum(link.n_bytes for link in self.links)
-            self.assertLessEqual(self.count(f"encrypt-long {name} {mib} {aad_mib}"), 10, name)
-            n_bytes = sum(link.n_bytes for link in self.links) - before
+            before = sum(link.n_bytes for link in links)
+            self.assert_at_most(10, f"encrypt-long {name} {mib} {aad_mib}")
+            n_bytes = sum(link.n_bytes for link in links) - before
             self.assertEqual(n_bytes >> 20, 2 * mib + aad_mib)
 
     @pytest.mark.no_sanitizer
