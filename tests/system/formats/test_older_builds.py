@@ -65,7 +65,8 @@ def test_a_data_directory_is_refused(old, cluster):
     assert_refused(check(server))
     assert_refused(cluster.keymoot("recover", "--yes", config=server.config))
 
-    # libraft does not free the loaded entries when its start fails, and the server then exits.
+    # When its start fails, libraft frees only entries in a batch, and ours have none. The server
+    # then exits.
     server.environment["LSAN_OPTIONS"] = "detect_leaks=0"
     server.start()
     assert_too_old(server.wait_for_exit(), server.log())
