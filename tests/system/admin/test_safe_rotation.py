@@ -6,11 +6,13 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
+from functools import partial
 
 import pytest
 
 from fixture import GCM, ck, made, mechanism, wait_until
 from fixture.agent import Agent, encode
+from fixture.application import Application
 from fixture.backup import take_backup
 from .test_rotation import OFFICER, RETIRE, CommandCase, write_pin_file
 
@@ -302,32 +304,47 @@ class WrongResults(Case):
 
 
 class Simultaneous(Case):
-    @pytest.mark.regression
-    def test_a_search_by_label_finds_one_version_while_others_are_promoted(self):
-        def promote_each():
-            for version in 5 * list(range(1, 61)):
-                self.assert_ok(self.user.promote(key, version))
-
-        def search(user):
-            counts = set()
-            while not promoting.done():
-                found = user.find(LABEL=b"www", CLASS=ck.CKO_PRIVATE_KEY)
-                counts.add(len(self.assert_ok(found).objects.objects))
-            return counts
-
+    def create_versions(self):
         self.start()
         self.create("www", "--algorithm", "ec-p256")
         for _ in range(60):
-            key = self.find(b"www", ck.CKO_PRIVATE_KEY)
-            self.assert_ok(self.user.rotate(key, promotes=True, is_selected_by_id=True))
+            self.www = self.find(b"www", ck.CKO_PRIVATE_KEY)
+            self.assert_ok(self.user.rotate(self.www, promotes=True, is_selected_by_id=True))
 
-        users = [self.user.clone() for _ in range(3)]
-        with ThreadPoolExecutor(4) as pool:
+    def repeat_during_promotions(self, *actions):
+        def promote_each():
+            for version in 5 * list(range(1, 61)):
+                self.assert_ok(self.user.promote(self.www, version))
+
+        def repeat(action):
+            while not promoting.done():
+                action()
+
+        with ThreadPoolExecutor(1 + len(actions)) as pool:
             promoting = pool.submit(promote_each)
-            counts = set().union(*pool.map(search, users))
-
+            list(pool.map(repeat, actions))
         promoting.result()
-        self.assertEqual(counts, {1})
+
+    @pytest.mark.regression
+    def test_a_search_by_label_finds_one_version_while_others_are_promoted(self):
+        def search(user):
+            found = user.find(LABEL=b"www", CLASS=ck.CKO_PRIVATE_KEY)
+            self.assertEqual(len(self.assert_ok(found).objects.objects), 1)
+
+        self.create_versions()
+        self.repeat_during_promotions(*(partial(search, self.user.clone()) for _ in range(3)))
+
+    def test_each_front_end_finds_its_key_while_others_are_promoted(self):
+        self.create_versions()
+        agent, application = self.agent(), Application(self.cluster)
+        self.addCleanup(application.close)
+        application.run("login")
+
+        self.repeat_during_promotions(
+            lambda: application.run("find-key www"),
+            lambda: self.app("key", "public", "www"),
+            lambda: agent.data("POST", "shared/sign/www", {"input": encode(b"a text")}),
+        )
 
     def test_each_rotation_adds_a_version(self):
         self.start(3)
