@@ -80,7 +80,9 @@ static void check_backup_setting(struct doctor *doctor, const char *conf, char *
             continue;
 
         doctor_add(doctor, DOCTOR_WARNING, "the backup timer will fail: %s does not exist", path);
-        doctor_remedy(doctor, "put it back, or correct %s in %s", name, conf);
+        doctor_remedy(doctor, "%s, or correct %s in %s",
+                      strcmp(name, "MARKER") == 0 ? "mount its storage" : "put it back", name,
+                      conf);
     }
 }
 

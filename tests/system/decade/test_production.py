@@ -110,7 +110,8 @@ class Production(unittest.TestCase):
         done = machine.follow(GUIDE, again, options=f"--out {BACKUPS}", check=False)
         self.assertIn("mount their storage", " ".join(done.stderr.split()))
         machine.shell(f"! systemctl start keymoot-backup && test -z \"$(ls {BACKUPS})\"")
-        self.check_that_the_doctor_lists("a", "would be lost with this machine", "unmount")
+        findings = "would be lost with this machine", "mount its storage", "unmount"
+        self.check_that_the_doctor_lists("a", *findings)
         machine.shell(f"umount {BACKUPS}")
 
     def check_that_the_doctor_lists(self, host, *texts):
