@@ -44,6 +44,10 @@ class ContainerTest(unittest.TestCase):
     def follow(self, name, page=GUIDE):
         return self.shell(snippet(name, page))
 
+    def paste(self, name, page=GUIDE):
+        """Runs a block as an interactive shell does, which continues after a failure."""
+        return self.shell(f"set +eo pipefail\n{snippet(name, page)}\ntrue")
+
     def check_voters(self, status, ids):
         """Compares the JSON of `cluster status` with the id of each server by name."""
         servers = {server["name"]: (server["id"], server["role"]) for server in status["servers"]}

@@ -141,6 +141,12 @@ class Compose(ContainerTest):
         self.assertIn("keys of an earlier cluster", self.compose("logs setup"))
         self.compose("down --volumes")
 
+        # A cluster that was founded by mistake has left its CA.
+        self.compose("run --rm setup")
+        self.shell(REMOVE_ALL_BUT_THE_CA)
+        self.assertRegex(self.paste("compose-restore.sh", REFERENCE), r"pki/ca.crt differ.*\n$")
+        self.compose("down --volumes")
+
         review = snippet("compose-review.sh", REFERENCE)
         self.shell(snippet("compose-restore.sh", REFERENCE) + review)
         self.check_ids(a=1, b=4, c=5)
@@ -150,7 +156,7 @@ class Compose(ContainerTest):
         self.shell(snippet("compose-recover.sh", REFERENCE) + review.rpartition("docker")[0])
         self.compose("run --detach --name stuck setup replace")
         logs = "podman --url $DOCKER_HOST logs stuck"
-        wait_until(lambda: "give it an empty volume" in self.shell(logs), "replace advises")
+        wait_until(lambda: "give c an empty volume" in self.shell(logs), "replace advises")
 
         self.shell("podman --url $DOCKER_HOST rm --force stuck")
         self.discard_data("c")
