@@ -252,6 +252,7 @@ class Chart(ContainerTest):
         self.follow("save.sh")
         log = self.follow("back-up.sh")
         self.assertRegex(log, r"backed up: +yes\n$")
+        self.assertRegex(self.paste("back-up.sh"), r"carol.crt:.*\n$")
         shutil.copy(*backups.glob("*.kmb"), self.directory / "monday.kmb")
         (export,) = backups.glob("audit/*.jsonl.gz")
         self.assertIn(b'"identity.invite"', gzip.decompress(export.read_bytes()))
