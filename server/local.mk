@@ -3,9 +3,8 @@
 if SERVER
 sbin_PROGRAMS += keymootd keymoot-admin keymoot-keys keymoot-hsm keymoot-fetch
 endif
-server_system_libs = $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) $(NNG_LIBS) \
-	$(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS)
-keymootd_LDADD = $(server_libs) $(server_system_libs)
+keymootd_LDADD = $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) \
+	$(NNG_LIBS) $(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS)
 EXTRA_keymootd_DEPENDENCIES = keymoot-admin$(EXEEXT) keymoot-keys$(EXEEXT) keymoot-hsm$(EXEEXT) \
 	keymoot-fetch$(EXEEXT)
 EXTRA_DIST += conf/server.conf
@@ -47,8 +46,7 @@ keymootd_SOURCES = \
 
 # The offline commands, which keymoot executes, and the helper for storage keys.
 keymoot_admin_LDFLAGS = $(AM_LDFLAGS) -Wl,--as-needed
-keymoot_admin_LDADD = server/libkmserver.a $(program_archives) $(tools_libs) $(server_system_libs) \
-	$(program_libs)
+keymoot_admin_LDADD = $(program_archives) $(keymootd_LDADD) $(program_libs)
 keymoot_admin_SOURCES = \
 	server/admin/ceremony.c \
 	server/admin/ceremony.h \

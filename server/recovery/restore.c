@@ -4,9 +4,9 @@
  */
 #include "server/recovery/recovery.h"
 
-#include "common/program/renewal/pem_file.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/result.h"
 #include "common/util/terminal.h"
 #include "common/util/try.h"
@@ -16,6 +16,7 @@
 #include "server/recovery/restore_job.h"
 #include "server/store/store_members.h"
 
+#include <openssl/pem.h>
 #include <stdio.h>
 
 static enum km_err write_log(struct km_restore_job *job, struct km_data_dir *dir,
@@ -67,16 +68,16 @@ static void print_result(struct km_restore_job *job, bool is_repeat)
  * unusable does not delay the restore: the server reports it when it starts. */
 static enum km_err check_not_revoked(const struct km_restore_job *job)
 {
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new_file(job->conf->certificate, "re");
+    KM_CLEANUP(km_x509_freep)
+    X509 *cert = pem ? PEM_read_bio_X509(pem, NULL, NULL, (char[]){""}) : NULL;
     KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(job->store);
-    KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *certs = NULL;
     struct km_identity self;
 
     if (km_revoke_removed_servers(cluster) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
 
-    if (pki_read_certs(job->conf->certificate, &certs, NULL) != KM_OK ||
-        km_identity_of(sk_X509_value(certs, 0), &self) != KM_OK ||
-        !km_is_revoked(self.name, self.tls_key))
+    if (!cert || km_identity_of(cert, &self) != KM_OK || !km_is_revoked(self.name, self.tls_key))
         return KM_OK;
     return KM_LOG_FAILURE(KM_ERR_IDENTITY,
                           "the TLS key of %s was revoked before this backup" KM_REMEDY

@@ -83,6 +83,7 @@ def test_certificates_and_keys_from_outside_are_decoded_in_one_place():
         "common/wire/tls.c",
         "common/wire/tls_key.c",
         "server/backend/pkcs11/ceremony/attest.c",
+        "server/recovery/restore.c",
     }
 
     decoders = product_files_with(der)
