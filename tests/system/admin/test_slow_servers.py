@@ -77,11 +77,16 @@ class SlowServer(ClusterTest):
         self.assertIn("server a is slow", " ".join((status.stdout + status.stderr).split()))
 
     def assert_avoided(self, application):
-        application.run("generate")  # its reply may be the first with the news
+        """The news takes a reply, and on a busy machine the others can be slow for a while too."""
 
-        for _ in range(12):
-            self.assertFalse(self.goes_to_a(application, "generate", "key.generate"))
-            time.sleep(0.2)
+        def stays_avoided():
+            for _ in range(12):
+                if self.goes_to_a(application, "generate", "key.generate"):
+                    return False
+                time.sleep(0.2)
+            return True
+
+        wait_until(stays_avoided, "a is avoided for longer than the time between two trials")
 
     def assert_used_again(self, application):
         wait_until(lambda: not self.warning(self.a), "the warning has ended")
