@@ -317,13 +317,17 @@ class Simultaneous(Case):
                 self.assert_ok(self.user.promote(self.www, version))
 
         def repeat(action):
+            n_runs = 0
             while not promoting.done():
                 action()
+                n_runs += 1
+            return n_runs
 
         with ThreadPoolExecutor(1 + len(actions)) as pool:
             promoting = pool.submit(promote_each)
-            list(pool.map(repeat, actions))
+            runs = list(pool.map(repeat, actions))
         promoting.result()
+        self.assertNotIn(0, runs)
 
     @pytest.mark.regression
     def test_a_search_by_label_finds_one_version_while_others_are_promoted(self):
