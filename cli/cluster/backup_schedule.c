@@ -244,8 +244,9 @@ static enum cli_exit read_conf(struct schedule *job)
     return CLI_OK;
 }
 
-/* A backup is needed most when the servers are lost, so only --out can put it on their disk. A
- * directory that had a marker is more likely to lack its mount than to be meant for that disk. */
+/* A backup is needed most when the servers are lost, so only --out can put it on their disk.
+ * MARKER in backup.conf shows that the backups were on other storage so far. A directory on the
+ * server's disk is then refused, because it is probably the mount point of unmounted storage. */
 static enum cli_exit choose_destination(struct schedule *job)
 {
     const char *marker = find_setting(job->text, "MARKER");
@@ -270,7 +271,9 @@ static enum cli_exit choose_destination(struct schedule *job)
     return CLI_OK;
 }
 
-/* Other storage gets a file whose absence tells the timer that it is not mounted. */
+/* Creates the backups' directory, and sets DIRECTORY and MARKER. MARKER names an empty file there,
+ * unless that is the server's own disk. Without that file, the timer takes no backup, because the
+ * storage is not mounted. */
 static enum km_err create_destination(struct schedule *job, struct km_error *error)
 {
     struct path marker = {};
