@@ -29,6 +29,11 @@ KINDS = {
 
 
 class FirstDay(FirstDayTest):
+    def setUp(self):
+        # SoftHSMv2 leaks the name of an Edwards curve. A new cluster copies the environment.
+        self.enterContext(mock.patch.dict(os.environ, LEAKING_HSM))
+        super().setUp()
+
     def has(self, feature):
         if self.mode == "wrap" and feature == "ed25519":
             return False  # SoftHSMv2 cannot wrap these keys
@@ -100,7 +105,6 @@ class FirstDay(FirstDayTest):
             self.assertEqual(self.use(user, key, name), result)
 
     def first_day(self, name, mode):
-        self.enterContext(mock.patch.dict(os.environ, LEAKING_HSM))  # SoftHSMv2, with Ed25519
         self.choose(name, mode)
         self.found_cluster()
         self.keys = []
