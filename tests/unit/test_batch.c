@@ -166,6 +166,30 @@ static void a_canceled_thread_does_not_block_others(void **state)
     net_server_stop(&server);
 }
 
+static void *call_while_canceled(void *client)
+{
+    pthread_cancel(pthread_self());
+    return net_random(client, 16) == KM_OK && net_echo(client, 100) == KM_OK ? client : NULL;
+}
+
+static void a_canceled_thread_finishes_its_call(void **state)
+{
+    (void)state;
+    struct net_server server;
+    pthread_t thread;
+    void *result = NULL;
+
+    net_server_start(&server, "a", net_free_port());
+    struct km_client *client = net_client("app", &server, 1);
+
+    assert_int_equal(pthread_create(&thread, NULL, call_while_canceled, client), 0);
+    pthread_join(thread, &result);
+    assert_ptr_equal(result, client);
+
+    km_client_free(client);
+    net_server_stop(&server);
+}
+
 static void *join_and_wait(void *queue)
 {
     struct km_batch_entry entry = {0};
@@ -345,6 +369,7 @@ int main(void)
         cmocka_unit_test(a_request_that_fails_in_a_batch_is_retried_individually),
         cmocka_unit_test(batched_requests_survive_a_server_failure),
         cmocka_unit_test(a_canceled_thread_does_not_block_others),
+        cmocka_unit_test(a_canceled_thread_finishes_its_call),
         cmocka_unit_test(after_a_burst_only_a_full_batch_joins_a_message_in_flight),
         cmocka_unit_test(a_request_that_has_waited_too_long_takes_the_others_along),
         MANUAL_CLOCK_TEST(a_refused_batch_is_split_after_half_of_its_time),
