@@ -46,6 +46,7 @@ module_libkmmodule_la_SOURCES = \
 	module/core/bulk.h \
 	module/core/cached_object.c \
 	module/core/cached_object.h \
+	module/core/cancellation.h \
 	module/core/check.h \
 	module/core/cipher.c \
 	module/core/cipher.h \

@@ -15,7 +15,6 @@
 #include "common/util/log.h"
 #include "common/util/random_id.h"
 
-#include <pthread.h>
 #include <string.h>
 #include <sys/param.h>
 #include <unistd.h>
@@ -51,9 +50,6 @@ static bool acquire(struct km_client *client)
     if (user_pid == pid || !atomic_compare_exchange_strong(&background->user_pid, &user_pid, pid))
         return false;
 
-    /* A thread that was cancelled here would keep the process in an outage for good. */
-    (void)pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &background->cancel_state);
-
     /* A forked child forgets its parent's dials. The pool closes their sockets. */
     if (background->dials_pid != pid) {
         background->dials_pid = pid;
@@ -70,10 +66,7 @@ static bool acquire(struct km_client *client)
 
 static void release(struct km_background *background)
 {
-    int cancel_state = background->cancel_state;
-
     background->user_pid = 0;
-    (void)pthread_setcancelstate(cancel_state, &cancel_state);
 }
 
 static void end_dials(struct km_background *background)

@@ -816,8 +816,8 @@ static void note_answer(struct km_client *client, const struct km_outgoing_reque
     }
 }
 
-static enum km_err call_servers(struct km_client *client, Kmw__Request *request, bool is_retryable,
-                                unsigned timeout_ms, Kmw__Reply **ret, struct km_error *error)
+static enum km_err run_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
+                            unsigned timeout_ms, Kmw__Reply **ret, struct km_error *error)
 {
     if (km_boot_ms() >= client->reload_ms) {
         km_client_reload_certificates(client, false /* may_change_identity */);
@@ -914,19 +914,6 @@ static enum km_err call_servers(struct km_client *client, Kmw__Request *request,
         return KM_ERR_TLS;
 
     return km_now_ms() >= call.deadline ? KM_ERR_TIMEOUT : KM_ERR_NET;
-}
-
-/* Defers the thread's cancellation. A call holds connections and a reply, and the other threads of
- * its batch point to its stack or wait for it. */
-static enum km_err run_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
-                            unsigned timeout_ms, Kmw__Reply **ret, struct km_error *error)
-{
-    int before;
-
-    (void)pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &before);
-    enum km_err err = call_servers(client, request, is_retryable, timeout_ms, ret, error);
-    (void)pthread_setcancelstate(before, &before);
-    return err;
 }
 
 enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool is_retryable,

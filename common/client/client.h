@@ -4,7 +4,8 @@
  * sends a request to one of the configured servers and fails over to another if that one is
  * down, has no lease or is busy. It has no threads: the calling thread takes or opens a
  * connection, sends the request, reads the reply and returns the connection to the pool. A process
- * that runs for a minute also keeps a spare connection to another zone.
+ * that runs for a minute also keeps a spare connection to another zone. A thread must not be
+ * canceled during a call.
  *
  * A forked child closes the inherited connections, without writing to them, on its first call.
  * It keeps the configuration, the certificates and what is known about failed servers.

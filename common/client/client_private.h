@@ -50,8 +50,7 @@ struct km_background {
     _Atomic int64_t timed_out_ms; /* when a call timed out, if no other has begun since; or 0 */
     _Atomic pid_t user_pid; /* the process in which a thread is using the fields below, or 0 */
 
-    int cancel_state; /* of that thread, which it restores */
-    pid_t dials_pid;  /* the process that has set up `connector` */
+    pid_t dials_pid; /* the process that has set up `connector` */
     struct km_connector connector;
     struct km_failures failures;
     int64_t deadline;

@@ -26,23 +26,37 @@ static bool take_event(CK_SLOT_ID *ret)
     return false;
 }
 
-CK_RV C_WaitForSlotEvent(CK_FLAGS flags, CK_SLOT_ID_PTR pSlot, CK_VOID_PTR pReserved)
+/* Asks the servers once. Without an event, a blocking call then waits until it may ask again.
+ * `start` is km_process_started at the beginning of the call. */
+static CK_RV poll_for_event(uint64_t start, bool may_block, CK_SLOT_ID *slot, const void *reserved)
 {
     KM_ENTER();
-    KM_REQUIRE(pSlot && !pReserved, CKR_ARGUMENTS_BAD);
-    uint64_t start = km_process_started();
+    KM_REQUIRE(slot && !reserved, CKR_ARGUMENTS_BAD);
+
+    CK_RV rv = km_tokens_refresh(KM_FETCH_NOW);
+    KM_REQUIRE(km_process_started() == start, CKR_CRYPTOKI_NOT_INITIALIZED);
+    if (take_event(slot))
+        return CKR_OK;
+
+    /* If no server replied, it is unknown whether there was an event. */
+    if (!may_block)
+        return rv == CKR_OK ? CKR_NO_EVENT : CKR_FUNCTION_FAILED;
+
+    km_process_wait(start, POLL_MS);
+    KM_REQUIRE(km_process_started() == start, CKR_CRYPTOKI_NOT_INITIALIZED);
+    return CKR_NO_EVENT;
+}
+
+CK_RV C_WaitForSlotEvent(CK_FLAGS flags, CK_SLOT_ID_PTR pSlot, CK_VOID_PTR pReserved)
+{
+    const uint64_t start = km_process_started();
+    const bool may_block = !(flags & CKF_DONT_BLOCK);
 
     for (;;) {
-        CK_RV rv = km_tokens_refresh(KM_FETCH_NOW);
-        KM_REQUIRE(km_process_started() == start, CKR_CRYPTOKI_NOT_INITIALIZED);
-        if (take_event(pSlot))
-            return CKR_OK;
+        CK_RV rv = poll_for_event(start, may_block, pSlot, pReserved);
+        if (rv != CKR_NO_EVENT || !may_block)
+            return rv;
 
-        /* If no server replied, it is unknown whether there was an event. */
-        if (flags & CKF_DONT_BLOCK)
-            return rv == CKR_OK ? CKR_NO_EVENT : CKR_FUNCTION_FAILED;
-
-        km_process_wait(start, POLL_MS);
-        KM_REQUIRE(km_process_started() == start, CKR_CRYPTOKI_NOT_INITIALIZED);
+        pthread_testcancel(); /* this call may never return otherwise */
     }
 }

@@ -5,12 +5,14 @@
  */
 #pragma once
 
+#include "module/core/cancellation.h"
 #include "module/core/check.h"
 #include "module/core/handle.h"
 #include "module/core/process.h"
 
-/* Requires an initialized module, and enters the fork barrier. */
+/* Requires an initialized module, defers cancellation, and enters the fork barrier. */
 #define KM_ENTER()                                       \
+    KM_DEFER_CANCELLATION();                             \
     KM_CLEANUP(km_process_leave) bool is_inside = false; \
     KM_TRY(km_process_enter(&is_inside))
 

@@ -20,6 +20,7 @@
 #include "common/util/secret.h"
 #include "common/util/try.h"
 #include "module/core/bulk.h"
+#include "module/core/cancellation.h"
 #include "module/core/handle.h"
 #include "module/core/local.h"
 #include "module/core/remote.h"
@@ -125,6 +126,8 @@ void km_process_leave(bool *is_inside)
  * make no calls, so the parent loads the key for its children. */
 static void before_fork(void)
 {
+    KM_DEFER_CANCELLATION();
+
     km_fork_barrier_close();
     if (km_remote_client())
         km_client_reload_certificates(km_remote_client(), false /* may_change_identity */);
@@ -311,6 +314,8 @@ static CK_RV stop(void)
 /* Runs `step` while no other thread initializes or finalizes the module. */
 static CK_RV run_exclusively(CK_RV (*step)(void))
 {
+    KM_DEFER_CANCELLATION();
+
     detect_fork();
     km_fork_barrier_lock(&starting);
     km_fork_barrier_enter();

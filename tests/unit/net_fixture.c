@@ -423,11 +423,7 @@ enum km_err net_echo(struct km_client *client, size_t len)
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
     Kmw__Reply *reply = NULL;
-
-    /* Short data is on the stack, so that a thread that is canceled in the call leaks nothing. */
-    uint8_t small[256];
-    uint8_t *large = len > sizeof(small) ? malloc(len) : NULL;
-    uint8_t *bytes = len > sizeof(small) ? large : small;
+    uint8_t *bytes = malloc(len + 1);
 
     for (size_t i = 0; i < len; i++)
         bytes[i] = (uint8_t)(i * 7 + i / 251);
@@ -442,7 +438,7 @@ enum km_err net_echo(struct km_client *client, size_t len)
         kmw__reply__free_unpacked(reply, NULL);
     }
 
-    free(large);
+    free(bytes);
     return err;
 }
 

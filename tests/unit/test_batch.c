@@ -124,72 +124,6 @@ static void batched_requests_survive_a_server_failure(void **state)
     net_server_stop(&servers[2]);
 }
 
-/* Cancellation leaves the stack's redzones poisoned. GCC 12's ASan then reports its own removal of
- * the thread's alternate signal stack as an overflow, so this program runs without such stacks. */
-__attribute__((visibility("default"))) const char *__asan_default_options(void);
-const char *__asan_default_options(void)
-{
-    return "use_sigaltstack=0";
-}
-
-static void *echo_forever(void *arg)
-{
-    for (;;) {
-        (void)net_echo(arg, 200);
-        pthread_testcancel();
-    }
-
-    return NULL;
-}
-
-static void a_canceled_thread_does_not_block_others(void **state)
-{
-    (void)state;
-    struct echoer echoers[N_THREADS];
-    struct net_server server;
-    net_server_start(&server, "a", net_free_port());
-    server.concurrency = 2;
-
-    struct km_client *client = net_client("app", &server, 1);
-    start_echoing(echoers, N_THREADS, client);
-
-    for (int i = 0; i < 50; i++) {
-        pthread_t thread;
-        assert_int_equal(pthread_create(&thread, NULL, echo_forever, client), 0);
-        usleep(500);
-        pthread_cancel(thread);
-        pthread_join(thread, NULL);
-    }
-
-    wait_for_all(echoers, N_THREADS);
-    km_client_free(client);
-    net_server_stop(&server);
-}
-
-static void *call_while_canceled(void *client)
-{
-    pthread_cancel(pthread_self());
-    return net_random(client, 16) == KM_OK && net_echo(client, 100) == KM_OK ? client : NULL;
-}
-
-static void a_canceled_thread_finishes_its_call(void **state)
-{
-    (void)state;
-    struct net_server server;
-    pthread_t thread;
-    void *result = NULL;
-
-    net_server_start(&server, "a", net_free_port());
-    struct km_client *client = net_client("app", &server, 1);
-
-    assert_int_equal(pthread_create(&thread, NULL, call_while_canceled, client), 0);
-    pthread_join(thread, &result);
-    assert_ptr_equal(result, client);
-
-    km_client_free(client);
-    net_server_stop(&server);
-}
-
 static void *join_and_wait(void *queue)
 {
     struct km_batch_entry entry = {0};
@@ -368,8 +302,6 @@ int main(void)
         cmocka_unit_test(concurrent_requests_are_batched_and_get_their_own_replies),
         cmocka_unit_test(a_request_that_fails_in_a_batch_is_retried_individually),
         cmocka_unit_test(batched_requests_survive_a_server_failure),
-        cmocka_unit_test(a_canceled_thread_does_not_block_others),
-        cmocka_unit_test(a_canceled_thread_finishes_its_call),
         cmocka_unit_test(after_a_burst_only_a_full_batch_joins_a_message_in_flight),
         cmocka_unit_test(a_request_that_has_waited_too_long_takes_the_others_along),
         MANUAL_CLOCK_TEST(a_refused_batch_is_split_after_half_of_its_time),

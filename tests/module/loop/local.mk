@@ -11,7 +11,8 @@ check_PROGRAMS += tests/module/loop/test_module tests/module/loop/test_module_us
 	tests/module/loop/test_module_outage tests/module/loop/test_module_surface \
 	tests/module/loop/test_module_cipher tests/module/loop/test_module_mac \
 	tests/module/loop/test_module_bulk tests/module/loop/test_module_lineage \
-	tests/module/loop/test_module_attr tests/module/loop/test_module_object
+	tests/module/loop/test_module_attr tests/module/loop/test_module_object \
+	tests/module/loop/test_module_cancel
 endif
 
 loop_libs = $(CRYPTO_LIBS) $(CMOCKA_LIBS) -ldl -lpthread
@@ -26,6 +27,10 @@ tests_module_loop_test_module_attr_LDADD = $(loop_libs)
 
 tests_module_loop_test_module_bulk_SOURCES = tests/module/loop/test_module_bulk.c $(loop_fixture)
 tests_module_loop_test_module_bulk_LDADD = $(loop_libs)
+
+tests_module_loop_test_module_cancel_SOURCES = tests/module/loop/test_module_cancel.c \
+	$(loop_fixture)
+tests_module_loop_test_module_cancel_LDADD = $(loop_libs)
 
 tests_module_loop_test_module_cipher_SOURCES = tests/module/loop/test_module_cipher.c \
 	$(loop_fixture)
