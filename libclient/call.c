@@ -266,11 +266,13 @@ static bool drop_shortcuts(Kmw__Request *request)
         list->label_prefix.len = list->n_fingerprints = list->n_cka_ids = 0;
         list->folds_directories = false;
         list->show = NULL;
+        list->as_of = 0;
     } else if (request->op_case == KMW__REQUEST__OP_KEY_SHOW) {
         request->key_show->with_objects = false;
         request->key_show->only_version = 0;
     } else if (request->op_case == KMW__REQUEST__OP_OBJECT_FIND) {
         request->object_find->show = NULL;
+        request->object_find->as_of = 0;
     }
 
     return kmw__request__get_packed_size(request) < len;

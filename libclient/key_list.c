@@ -171,6 +171,7 @@ enum km_err key_try_find_at(const struct key_source *source, const struct key_se
         }
 
         list.after = reply->key_list->next;
+        list.as_of = reply->key_list->as_of;
     } while (list.after.len > 0);
 
     return KM_OK;

@@ -298,6 +298,7 @@ enum km_err secret_list(struct login *login, const char *prefix, bool folds_dire
         KM_TRY(login_try_call(login, &request, false /* is_change */, &page, error));
         KM_TRY(add_page(&list, page, prefix, error));
         body.after = page->key_list->next;
+        body.as_of = page->key_list->as_of;
     } while (body.after.len > 0);
 
     keep_one_entry_per_name(&list);

@@ -529,6 +529,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/keys/keys.h \
 	server/store/keys/object.c \
 	server/store/keys/pin.c \
+	server/store/keys/promotions.c \
 	server/store/keys/quota.c \
 	server/store/keys/series.c \
 	server/store/keys/token_change.c \

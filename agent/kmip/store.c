@@ -114,8 +114,10 @@ static enum kmip_result fetch_page(struct kmip_call *call, struct kmip_search *s
 
     body.template_ = &template.message;
     body.key_namespace = (char *)call->caller->name_space;
-    if (search->position > 0)
+    if (search->position > 0) {
         body.after = call->page->objects->objects[search->position - 1]->id;
+        body.as_of = call->page->objects->as_of;
+    }
 
     KM_TRY(send_request(call, km_request_of(&body.base), false /* is_change */, &reply));
     kmw__reply__free_unpacked(call->page, NULL);

@@ -361,6 +361,7 @@ static bool search_token(struct doctor_view *view, struct km_client *client,
 
         memcpy(last, objects[n - 1]->id.data, objects[n - 1]->id.len);
         body.after = km_bytes(last, objects[n - 1]->id.len);
+        body.as_of = reply->objects->as_of;
     }
 
     return false;

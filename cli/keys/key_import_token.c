@@ -232,8 +232,11 @@ static enum cli_exit fetch_page(struct login *login, struct key_template *templa
     Kmw__Request request = km_request_of(&body.base);
 
     body.template_ = &template->message;
-    if (previous && previous->objects->n_objects > 0)
+    if (previous && previous->objects->n_objects > 0) {
         body.after = previous->objects->objects[previous->objects->n_objects - 1]->id;
+        body.as_of = previous->objects->as_of;
+    }
+
     return cli_status_of(login_try_call(login, &request, false /* is_change */, page, error));
 }
 

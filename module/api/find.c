@@ -124,6 +124,7 @@ static CK_RV take_page(struct km_session *session, Kmw__Reply *reply)
     }
 
     find->has_more_remote = page->more && page->n_objects > 0;
+    find->as_of = page->as_of;
     km_listing_add_page(session);
     return CKR_OK;
 }
@@ -137,9 +138,19 @@ static CK_RV fetch(struct km_session *session)
 
     op.template_ = find->template;
     op.after = km_bytes(find->after, find->has_after ? KM_ID_LEN : 0);
+    op.as_of = find->as_of;
     op.max = find->page;
-    KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS,
-                          &reply));
+
+    CK_RV rv = km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS,
+                              &reply);
+
+    /* During an upgrade, the previous page may have come from a newer server. */
+    if (rv == CKR_FUNCTION_NOT_SUPPORTED && op.as_of != 0) {
+        find->as_of = 0;
+        return fetch(session);
+    }
+
+    KM_TRY(rv);
     find->n_handles = find->n_returned = 0; /* the previous page has been returned completely */
     find->page = KM_FIND_PAGE_MAX;
     return take_page(session, reply);

@@ -102,7 +102,8 @@ struct km_find {
 
     uint8_t after[KM_ID_LEN]; /* the pagination cursor: the id of the last token object */
     bool has_after;
-    uint32_t page; /* the number of objects to request next */
+    uint64_t as_of; /* see KeyList.as_of */
+    uint32_t page;  /* the number of objects to request next */
 
     struct km_listing listing;
 };

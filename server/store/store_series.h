@@ -45,6 +45,12 @@ bool km_version_is_handle(const struct km_version *version, const uint8_t id[KM_
 /* Returns the version that the object `id` belongs to. Does not check that the object exists. */
 struct km_version km_store_version_of(struct km_store *store, const uint8_t id[KM_ID_LEN]);
 
+/* Returns the number of the version that was current at the log index `index`, if the series has
+ * had another one since. Returns 0 otherwise, or if that version is destroyed or waits to be. A
+ * store remembers the last 4,096 such changes, and none from before its snapshot was loaded. */
+uint32_t km_store_former_version(struct km_store *store, const uint8_t series[KM_ID_LEN],
+                                 uint64_t index);
+
 /* Returns a copy of the series, stored or implied, that has the id `id` or contains the object
  * `id`; NULL only if there is no such object or series. The caller frees it with
  * kml__series__free_unpacked(series, NULL). */

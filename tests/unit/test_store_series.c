@@ -145,6 +145,22 @@ static void only_a_backup_that_contains_a_version_activates_it(void **state)
     assert_int_equal(version_of(f, 101).current, 2);
 }
 
+static void the_store_remembers_which_version_was_current(void **state)
+{
+    struct fixture *f = *state;
+    uint64_t indexes[3];
+
+    for (uint64_t i = 0; i < 3; i++) {
+        indexes[i] = km_store_index(f->store);
+        assert_int_equal(add_versioned(f, 101 + i, 0), CKR_OK);
+    }
+
+    for (uint32_t i = 0; i < 3; i++)
+        assert_int_equal(km_store_former_version(f->store, id_of(FIRST), indexes[i]), i + 1);
+    assert_int_equal(km_store_former_version(f->store, id_of(FIRST), km_store_index(f->store)), 0);
+    assert_int_equal(km_store_former_version(f->store, id_of(FIRST + 50), indexes[0]), 0);
+}
+
 static void a_backup_does_not_promote_a_staged_version(void **state)
 {
     struct fixture *f = *state;
@@ -257,6 +273,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(of_two_competing_rotations_one_takes_effect),
         TEST(only_a_backup_that_contains_a_version_activates_it),
+        TEST(the_store_remembers_which_version_was_current),
         TEST(a_backup_does_not_promote_a_staged_version),
         TEST(numbers_are_skipped_once_after_a_restore),
         TEST(the_number_of_a_destroyed_version_is_not_given_again),

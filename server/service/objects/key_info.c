@@ -473,6 +473,20 @@ static bool stands_for_key(const struct km_call *call, const struct km_resolved_
            km_version_is_handle(version, object->stored->id);
 }
 
+/* The version that was current at the log index `as_of` is marked as current, unless that is 0. */
+static enum km_flow describe_as_of(struct km_call *call, const struct km_resolved_object *object,
+                                   uint64_t as_of, Kmw__KeyInfo **ret)
+{
+    KM_STEP(describe(call, object->stored, object->policy_object.metadata, ret));
+    if (!*ret || as_of == 0)
+        return KM_FLOW_CONTINUE;
+
+    uint32_t former = km_store_former_version(call->service->store, (*ret)->series.data, as_of);
+    if (former != 0)
+        (*ret)->is_current = (*ret)->key_version == former;
+    return KM_FLOW_CONTINUE;
+}
+
 enum km_flow km_reply_keys(struct km_call *call, const struct km_page *page)
 {
     Kmw__KeyListReply out = KMW__KEY_LIST_REPLY__INIT;
@@ -480,6 +494,7 @@ enum km_flow km_reply_keys(struct km_call *call, const struct km_page *page)
     out.keys = km_call_alloc(call, page->n_objects, sizeof(*out.keys));
     KM_CHECK_MEMORY(call, out.keys);
 
+    out.as_of = page->as_of;
     if (page->has_more)
         out.next = page->objects[page->n_objects - 1].policy_object.metadata->id;
 
@@ -490,7 +505,7 @@ enum km_flow km_reply_keys(struct km_call *call, const struct km_page *page)
         if (stands_for_key(call, object))
             KM_STEP(km_describe_key(call, object->stored, &info));
         else
-            KM_STEP(describe(call, object->stored, object->policy_object.metadata, &info));
+            KM_STEP(describe_as_of(call, object, page->as_of, &info));
 
         if (info)
             out.keys[out.n_keys++] = info;

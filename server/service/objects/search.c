@@ -19,13 +19,12 @@
 
 #include <string.h>
 
-#define LISTING_SCANS_MAX 3
-
 struct query {
     Kml__Attr storage[KM_ATTRS_MAX];
     Kml__Attr *attrs[KM_ATTRS_MAX]; /* what the store matches */
     size_t n_attrs;
     size_t max;
+    uint64_t as_of; /* as in KeyList */
     bool has_only_keys;
     bool names_object; /* the template has an attribute that differs between versions */
     bool has_label;
@@ -97,9 +96,16 @@ static bool is_version_found(const struct km_call *call, const struct query *que
                              const struct km_object *object, const struct km_policy_object *facts,
                              struct km_page *page)
 {
-    const struct km_version version = version_of(call->service->store, object, facts);
+    struct km_version version = version_of(call->service->store, object, facts);
 
     page->is_torn |= version.changed_index > page->start_index || km_object_is_removed(object);
+    if (version.changed_index > page->as_of) {
+        uint32_t former =
+            km_store_former_version(call->service->store, version.series, page->as_of);
+
+        if (former != 0)
+            version.current = former;
+    }
 
     if (call->in->op_case == KMW__REQUEST__OP_KEY_LIST) {
         const ProtobufCBinaryData series = call->in->key_list->series;
@@ -285,17 +291,21 @@ static enum km_flow scan_once(struct km_call *call, const struct query *query, c
     return KM_FLOW_CONTINUE;
 }
 
-/* The store changes during a scan, which may then find two versions of a key current, or none. A
- * search by label is repeated until that has not happened. A listing is no snapshot anyway, and
- * must end although some of its keys always change. */
+/* A scan finds the versions that were current when the search began, but one of them may be
+ * destroyed meanwhile. A search by label is therefore repeated until its keys have not changed. A
+ * listing must end although some of its keys always change. */
 static enum km_flow scan(struct km_call *call, const struct query *query, const uint8_t *after,
                          struct km_page *page)
 {
-    for (unsigned n = 1;; n++) {
+    if (query->as_of > km_store_index(call->service->store)) /* from another server's page */
+        KM_STEP(km_call_require_current(call));
+
+    for (;;) {
         page->start_index = km_store_index(call->service->store);
+        page->as_of = query->as_of != 0 ? query->as_of : page->start_index;
         KM_STEP(scan_once(call, query, after, page));
 
-        if (!page->is_torn || (!query->has_label && n == LISTING_SCANS_MAX))
+        if (!page->is_torn || !query->has_label)
             return KM_FLOW_CONTINUE;
         memset(page, 0, sizeof(*page));
     }
@@ -344,9 +354,11 @@ static enum km_flow scan_namespace(struct km_call *call, const struct query *que
 }
 
 enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
-                       const ProtobufCBinaryData *after, size_t max, struct km_page *ret)
+                       const ProtobufCBinaryData *after, uint64_t as_of, size_t max,
+                       struct km_page *ret)
 {
-    struct query query = {.max = max > 0 && max < KM_FIND_PAGE_MAX ? max : KM_FIND_PAGE_MAX};
+    struct query query = {.max = max > 0 && max < KM_FIND_PAGE_MAX ? max : KM_FIND_PAGE_MAX,
+                          .as_of = as_of};
 
     memset(ret, 0, sizeof(*ret));
     if (template && template->n_attrs > KM_ATTRS_MAX)

@@ -20,6 +20,7 @@ struct km_page {
     struct km_omission omission;
 
     /* For km_search: */
+    uint64_t as_of;       /* the log index that decides which versions count as current */
     uint64_t start_index; /* of the store */
     bool is_torn;         /* the versions of a key have changed since */
 };
@@ -30,7 +31,8 @@ enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
                          const struct km_object *object);
 
 /* Finds up to `max` objects (0: a full page) that match `template` (NULL: all) and that the policy
- * lets the call see. `after` is empty, or the last id of the previous page. Errors:
- * CKR_ARGUMENTS_BAD; BUSY if the deadline passes. PKCS#11 v3.2 5.7.7. */
+ * lets the call see. `after` and `as_of` are the last id and the index of the previous page, or
+ * empty and 0. Errors: CKR_ARGUMENTS_BAD; BUSY if the deadline passes. PKCS#11 v3.2 5.7.7. */
 enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
-                       const ProtobufCBinaryData *after, size_t max, struct km_page *ret);
+                       const ProtobufCBinaryData *after, uint64_t as_of, size_t max,
+                       struct km_page *ret);

@@ -82,6 +82,11 @@ void km_series_continue_activation(struct km_state *state);
 /* On reaching feature level 2: stops counting what level 1 only assumed to be backed up. */
 void km_backup_drop_assumptions(struct km_state *state);
 
+/* --- promotions.c --- */
+
+/* Notes whether `series`, which is about to be stored, gets another current version. */
+void km_promotions_note(struct km_state *state, const Kml__Series *series);
+
 /* --- destruction.c --- */
 
 /* True if one of the `n` objects waits to be erased. */

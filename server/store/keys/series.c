@@ -298,6 +298,7 @@ static void remove_series(struct km_state *state, const Kml__Series *series)
 void km_series_put(struct km_state *state, Kml__Series *series)
 {
     *changed_index_of(state, series) = state->index;
+    km_promotions_note(state, series);
     if (km_series_count(series) > 0)
         km_table_put(state, KM_TABLE_SERIES, series->id.data, series->id.len, &series->base);
     else

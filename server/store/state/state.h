@@ -49,6 +49,16 @@ struct km_recount {
     uint64_t n; /* among the objects before `next` */
 };
 
+/* The latest changes of a current version, in a ring. See km_store_former_version. */
+struct km_promotions {
+    struct km_promotion {
+        uint64_t index;
+        uint8_t series[KM_ID_LEN];
+        uint32_t former; /* the version that was current before */
+    } ring[4096];
+    size_t n; /* including those that were overwritten */
+};
+
 /* The whole state. km_store_restore replaces it. */
 struct km_state {
     uint64_t index;
@@ -79,6 +89,8 @@ struct km_state {
     size_t n_session_halves;       /* cached results that contain one */
     uint64_t obsolete_index;       /* see km_store_obsolete_index; not replicated */
     uint64_t series_indexes[1024]; /* see km_version.changed_index; not replicated */
+
+    struct km_promotions promotions; /* not replicated */
     struct km_sum sum;
     EVP_MD *sha256;
     EVP_MD_CTX *hash;

@@ -55,7 +55,7 @@ static enum km_flow execute_list(struct km_call *call)
     if (!in->template_ || in->template_->n_attrs == 0)
         KM_STEP(km_call_require_current(call));
 
-    KM_STEP(km_search(call, in->template_, &in->after, KM_FIND_PAGE_MAX, &page));
+    KM_STEP(km_search(call, in->template_, &in->after, in->as_of, KM_FIND_PAGE_MAX, &page));
     if (!has_usable_key(&page))
         KM_STEP(km_call_require_current(call));
 

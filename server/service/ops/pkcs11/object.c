@@ -539,7 +539,7 @@ static enum km_flow execute_find(struct km_call *call)
     const Kmw__ObjectFind *in = call->in->object_find;
     struct km_page page;
 
-    KM_STEP(km_search(call, in->template_, &in->after, in->max, &page));
+    KM_STEP(km_search(call, in->template_, &in->after, in->as_of, in->max, &page));
 
     KM_STEP(km_reply_objects(call, page.n_objects));
     for (size_t i = 0; i < page.n_objects; i++) {
@@ -553,6 +553,7 @@ static enum km_flow execute_find(struct km_call *call)
                                   &call->out.objects->show));
 
     call->out.objects->more = page.has_more;
+    call->out.objects->as_of = page.as_of;
     return km_call_rv(call, CKR_OK, NULL);
 }
 
