@@ -254,8 +254,8 @@ static enum km_err check_reply(const Kmw__Request *request, const Kmw__Reply *re
     return KM_OK;
 }
 
-/* Removes the shortcuts of a lookup, whose caller accepts the result with or without them. Returns
- * false if it had none. */
+/* Removes the shortcuts and `as_of` from a lookup, whose caller accepts the result with or without
+ * them. Returns false if it had none. */
 static bool drop_shortcuts(Kmw__Request *request)
 {
     const size_t len = kmw__request__get_packed_size(request);

@@ -198,8 +198,7 @@ void secret_list_fini(struct secret_list *list)
     *list = (struct secret_list){0};
 }
 
-/* Appends one entry for each version. A search for only the current ones could miss a secret that
- * gets a new version meanwhile. */
+/* Appends one entry for each version. */
 static enum km_err add_page(struct secret_list *list, const Kmw__Reply *reply, const char *prefix,
                             struct km_error *error)
 {
@@ -228,6 +227,7 @@ static enum km_err add_page(struct secret_list *list, const Kmw__Reply *reply, c
             .created_ms = is_current ? version->created_ms : 0,
             .erase_ms = version->erase_ms,
             .is_destroyed = version->erase_ms != 0,
+            .has_current = version->is_current,
             .is_deleted = is_current && version->deleted_ms != 0,
             .is_overdue = version->n_violations > 0,
             .state = is_current ? version->state : KMW__KEY_STATE__KEY_DESTROYED,
@@ -250,12 +250,13 @@ static int compare_entries(const void *a, const void *b)
     return (first->version < second->version) - (first->version > second->version);
 }
 
-/* Adds what `version` says about erasure to the entry of its secret, and frees it. */
+/* Adds what `version` says about the whole secret to its entry, and frees it. */
 static void merge_entry(struct secret_entry *secret, struct secret_entry *version)
 {
     if (version->erase_ms != 0 && (secret->erase_ms == 0 || version->erase_ms < secret->erase_ms))
         secret->erase_ms = version->erase_ms;
     secret->is_destroyed &= version->is_destroyed;
+    secret->has_current |= version->has_current;
     free(version->name);
 }
 
@@ -275,18 +276,21 @@ static void keep_one_entry_per_name(struct secret_list *list)
     list->n = n;
 }
 
-enum km_err secret_list(struct login *login, const char *prefix, bool folds_directories,
-                        struct secret_list *ret, struct km_error *error)
+/* Appends the versions of the secrets that begin with `prefix`, or only of `name` if that is set.
+ */
+static enum km_err add_versions(struct login *login, const char *prefix, bool folds_directories,
+                                const char *name, struct secret_list *list, struct km_error *error)
 {
     struct key_template template;
     Kmw__KeyList body = KMW__KEY_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *page = NULL; /* holds body.after */
-    KM_CLEANUP(secret_list_fini) struct secret_list list = {0};
 
     key_template_init(&template);
     key_template_add_ulong(&template, CKA_CLASS, CKO_DATA);
     key_template_add_bool(&template, CKA_KEYMOOT_SECRET, true);
+    if (name)
+        key_template_add(&template, CKA_LABEL, name, strlen(name));
 
     body.template_ = &template.message;
     body.label_prefix = km_text_bytes(prefix);
@@ -296,10 +300,27 @@ enum km_err secret_list(struct login *login, const char *prefix, bool folds_dire
         KM_CLEANUP(cluster_free_reply) Kmw__Reply *previous = KM_TAKE(page);
 
         KM_TRY(login_try_call(login, &request, false /* is_change */, &page, error));
-        KM_TRY(add_page(&list, page, prefix, error));
+        KM_TRY(add_page(list, page, prefix, error));
         body.after = page->key_list->next;
         body.as_of = page->key_list->as_of;
     } while (body.after.len > 0);
+
+    return KM_OK;
+}
+
+enum km_err secret_list(struct login *login, const char *prefix, bool folds_directories,
+                        struct secret_list *ret, struct km_error *error)
+{
+    KM_CLEANUP(secret_list_fini) struct secret_list list = {0};
+
+    KM_TRY(add_versions(login, prefix, folds_directories, NULL /* name */, &list, error));
+    keep_one_entry_per_name(&list);
+
+    /* A version that was written meanwhile may belong to a page that had already been read. */
+    for (size_t i = 0, n = list.n; i < n && !folds_directories; i++)
+        if (!list.entries[i].has_current)
+            KM_TRY(add_versions(login, prefix, false /* folds_directories */, list.entries[i].name,
+                                &list, error));
 
     keep_one_entry_per_name(&list);
     *ret = list;

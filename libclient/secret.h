@@ -74,6 +74,7 @@ struct secret_entry {
     bool is_deleted;     /* the current version is deleted */
     uint64_t erase_ms;   /* the earliest KeyInfo.erase_ms of its versions, or 0 */
     bool is_destroyed;   /* all its versions wait to be erased */
+    bool has_current;    /* the current version was found, even if it waits to be erased */
 
     /* Of the current version, as in KeyInfo: */
     Kmw__KeyState state;

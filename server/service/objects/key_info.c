@@ -351,8 +351,9 @@ static enum km_flow put_backend(struct km_call *call, const struct km_object *ob
                      &info->backend);
 }
 
+/* `as_of` is that of a search, or 0. */
 static enum km_flow describe(struct km_call *call, const struct km_object *object,
-                             const Kml__Metadata *metadata, Kmw__KeyInfo **ret)
+                             const Kml__Metadata *metadata, uint64_t as_of, Kmw__KeyInfo **ret)
 {
     const struct km_policy_object key = km_policy_object_of(call, object, metadata);
 
@@ -373,6 +374,10 @@ static enum km_flow describe(struct km_call *call, const struct km_object *objec
     if (object->class == CKO_CERTIFICATE)
         KM_STEP(put_certificate(call, object, metadata, info));
 
+    uint32_t former = as_of ? km_former_version(call->service->store, info->series.data, as_of) : 0;
+    if (former != 0)
+        info->is_current = info->key_version == former;
+
     /* The age and the algorithm of a revoked or destroyed key no longer matter. */
     if (info->is_current && object->seal_len > 0 &&
         !(km_call_restrictions(call, &key) & (KM_REVOKED | KM_DELETED | KM_AWAITS_ERASURE)))
@@ -388,7 +393,7 @@ enum km_flow km_describe_object(struct km_call *call, const struct km_object *ob
     KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_stored_metadata(object);
     KM_CHECK_MEMORY(call, metadata);
 
-    return describe(call, object, metadata, ret);
+    return describe(call, object, metadata, 0 /* as_of */, ret);
 }
 
 enum km_flow km_describe_for_signing(struct km_call *call, const struct km_object *object,
@@ -473,20 +478,6 @@ static bool stands_for_key(const struct km_call *call, const struct km_resolved_
            km_version_is_handle(version, object->stored->id);
 }
 
-/* The version that was current at the log index `as_of` is marked as current, unless that is 0. */
-static enum km_flow describe_as_of(struct km_call *call, const struct km_resolved_object *object,
-                                   uint64_t as_of, Kmw__KeyInfo **ret)
-{
-    KM_STEP(describe(call, object->stored, object->policy_object.metadata, ret));
-    if (!*ret || as_of == 0)
-        return KM_FLOW_CONTINUE;
-
-    uint32_t former = km_store_former_version(call->service->store, (*ret)->series.data, as_of);
-    if (former != 0)
-        (*ret)->is_current = (*ret)->key_version == former;
-    return KM_FLOW_CONTINUE;
-}
-
 enum km_flow km_reply_keys(struct km_call *call, const struct km_page *page)
 {
     Kmw__KeyListReply out = KMW__KEY_LIST_REPLY__INIT;
@@ -505,7 +496,8 @@ enum km_flow km_reply_keys(struct km_call *call, const struct km_page *page)
         if (stands_for_key(call, object))
             KM_STEP(km_describe_key(call, object->stored, &info));
         else
-            KM_STEP(describe_as_of(call, object, page->as_of, &info));
+            KM_STEP(
+                describe(call, object->stored, object->policy_object.metadata, page->as_of, &info));
 
         if (info)
             out.keys[out.n_keys++] = info;

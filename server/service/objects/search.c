@@ -90,6 +90,20 @@ static struct km_version version_of(struct km_store *store, const struct km_obje
     return key ? km_store_version_of(store, key->id) : facts->version;
 }
 
+uint32_t km_former_version(struct km_store *store, const uint8_t series[KM_ID_LEN], uint64_t as_of)
+{
+    const uint32_t former = km_store_former_version(store, series, as_of);
+    if (former == 0)
+        return 0;
+
+    KM_CLEANUP(km_object_unrefp)
+    const struct km_object *object = km_store_version_object(store, series, former);
+    KM_CLEANUP(km_message_freep)
+    Kml__Metadata *metadata = object ? km_stored_metadata(object) : NULL;
+
+    return metadata && km_metadata_deleted_ms(metadata) != 0 ? 0 : former;
+}
+
 /* An application that searches by label must get one key and its certificate, however many versions
  * it has, and none that waits to be erased. */
 static bool is_version_found(const struct km_call *call, const struct query *query,
@@ -100,8 +114,7 @@ static bool is_version_found(const struct km_call *call, const struct query *que
 
     page->is_torn |= version.changed_index > page->start_index || km_object_is_removed(object);
     if (version.changed_index > page->as_of) {
-        uint32_t former =
-            km_store_former_version(call->service->store, version.series, page->as_of);
+        uint32_t former = km_former_version(call->service->store, version.series, page->as_of);
 
         if (former != 0)
             version.current = former;
@@ -292,7 +305,7 @@ static enum km_flow scan_once(struct km_call *call, const struct query *query, c
 }
 
 /* A scan finds the versions that were current when the search began, but one of them may be
- * destroyed meanwhile. A search by label is therefore repeated until its keys have not changed. A
+ * removed meanwhile. A search by label is therefore repeated until its keys have not changed. A
  * listing must end although some of its keys always change. */
 static enum km_flow scan(struct km_call *call, const struct query *query, const uint8_t *after,
                          struct km_page *page)

@@ -113,6 +113,28 @@ class Pages(Case):
             self.assertEqual([(s["name"], s["version"]) for s in listed], [(n, 1) for n in names])
         self.assertTrue(self.later_pages)
 
+    @pytest.mark.regression
+    def test_a_secret_that_is_new_or_loses_its_earlier_version_is_listed_as_active(self):
+        def statuses():
+            listed = json.loads(self.app("secret", "list", "--json"))["secrets"]
+            return {secret["name"]: secret["status"] for secret in listed}
+
+        self.start()
+        self.start_relay()
+        names = [f"secret{n:03}" for n in range(N_KEYS)]
+        for name in names:
+            self.assert_ok(self.user.put_secret(name, b"value"))
+        before = statuses()
+
+        for name in names:
+            for written in (name, f"new-{name}", f"new-{name}"):
+                self.assert_ok(self.user.put_secret(written, b"value"))
+            self.assert_ok(self.user.delete_secret(name, version=1))
+
+        after = statuses()
+        self.assertLessEqual(set(names), set(after))
+        self.assertEqual(set(after.values()), set(before.values()))
+
     def test_a_server_of_an_earlier_release_continues_a_listing(self):
         self.start()
         self.create_keys()
@@ -137,4 +159,14 @@ class Pages(Case):
         self.assertEqual(made(self.user.call(object_find=search)).key_version, 2)
 
         search["as_of"] = 2**64 - 1
+        self.assertEqual(made(self.user.call(object_find=search)).key_version, 2)
+
+    def test_a_deleted_version_of_a_secret_gives_way_to_the_current_one(self):
+        self.start()
+        self.assert_ok(self.user.put_secret("password", b"first"))
+        search = {"template": template(CLASS=ck.CKO_DATA)}
+        search["as_of"] = self.assert_ok(self.user.call(object_find=search)).objects.as_of
+
+        self.assert_ok(self.user.put_secret("password", b"second"))
+        self.assert_ok(self.user.delete_secret("password", version=1))
         self.assertEqual(made(self.user.call(object_find=search)).key_version, 2)
