@@ -276,8 +276,7 @@ static void keep_one_entry_per_name(struct secret_list *list)
     list->n = n;
 }
 
-/* Appends the versions of the secrets that begin with `prefix`, or only of `name` if that is set.
- */
+/* Appends the versions of the secrets with this prefix and, unless it is NULL, this name. */
 static enum km_err add_versions(struct login *login, const char *prefix, bool folds_directories,
                                 const char *name, struct secret_list *list, struct km_error *error)
 {
@@ -316,7 +315,8 @@ enum km_err secret_list(struct login *login, const char *prefix, bool folds_dire
     KM_TRY(add_versions(login, prefix, folds_directories, NULL /* name */, &list, error));
     keep_one_entry_per_name(&list);
 
-    /* A version that was written meanwhile may belong to a page that had already been read. */
+    /* A version that was written meanwhile may belong to a page that had already been read. A
+     * folded list omits versions anyway. */
     for (size_t i = 0, n = list.n; i < n && !folds_directories; i++)
         if (!list.entries[i].has_current)
             KM_TRY(add_versions(login, prefix, false /* folds_directories */, list.entries[i].name,

@@ -30,8 +30,7 @@ struct km_page {
 enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
                          const struct km_object *object);
 
-/* Returns the version that a search as of the log index `as_of` takes in place of the current one,
- * or 0. As km_store_former_version, but it is not a deleted version of a secret either. */
+/* Like km_store_former_version, but also returns 0 for a deleted version of a secret. */
 uint32_t km_former_version(struct km_store *store, const uint8_t series[KM_ID_LEN], uint64_t as_of);
 
 /* Finds up to `max` objects (0: a full page) that match `template` (NULL: all) and that the policy
