@@ -347,7 +347,7 @@ class WithHsm(ProtectionCase):
         self.assert_succeeds(self.protect("--protection", "none"))
         keys = {bytes.fromhex(text) for text in (self.first_key, key_file(self.server).read_text())}
 
-        self.assertEqual(process.find_in_memory(self.server.pid_of("keys"), keys), keys)
+        process.wait_until_in_memory(self.server.pid_of("keys"), keys)
         for pid in self.server.process.pid, self.server.pid_of("hsm"):
             self.assertEqual(process.find_in_memory(pid, keys), set())
 

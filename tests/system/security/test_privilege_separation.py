@@ -90,7 +90,7 @@ class Memory(SeparationTest):
 
         with self.load() as wait_for_more:
             wait_for_more()
-            self.assertEqual(process.find_in_memory(self.server.pid_of("keys"), keys), set(keys))
+            process.wait_until_in_memory(self.server.pid_of("keys"), keys)
 
             control = str(self.server.directory).encode()
             for pid in self.server.process.pid, self.server.pid_of("monitor"):
