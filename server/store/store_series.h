@@ -46,8 +46,8 @@ bool km_version_is_handle(const struct km_version *version, const uint8_t id[KM_
 struct km_version km_store_version_of(struct km_store *store, const uint8_t id[KM_ID_LEN]);
 
 /* Returns the number of the version that was current at the log index `index`, if the series has
- * had another one since. Returns 0 otherwise, or if that version is destroyed or waits to be. A
- * store remembers the last 4,096 such changes, and none from before its snapshot was loaded. */
+ * had another one since, and otherwise 0. A store remembers the last 4,096 such changes, and none
+ * from before its snapshot was loaded. */
 uint32_t km_store_former_version(struct km_store *store, const uint8_t series[KM_ID_LEN],
                                  uint64_t index);
 

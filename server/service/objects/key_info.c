@@ -374,7 +374,7 @@ static enum km_flow describe(struct km_call *call, const struct km_object *objec
     if (object->class == CKO_CERTIFICATE)
         KM_STEP(put_certificate(call, object, metadata, info));
 
-    uint32_t former = as_of ? km_former_version(call->service->store, info->series.data, as_of) : 0;
+    uint32_t former = as_of ? km_former_version(call, info->series.data, as_of) : 0;
     if (former != 0)
         info->is_current = info->key_version == former;
 

@@ -90,8 +90,10 @@ static struct km_version version_of(struct km_store *store, const struct km_obje
     return key ? km_store_version_of(store, key->id) : facts->version;
 }
 
-uint32_t km_former_version(struct km_store *store, const uint8_t series[KM_ID_LEN], uint64_t as_of)
+uint32_t km_former_version(const struct km_call *call, const uint8_t series[KM_ID_LEN],
+                           uint64_t as_of)
 {
+    struct km_store *store = call->service->store;
     const uint32_t former = km_store_former_version(store, series, as_of);
     if (former == 0)
         return 0;
@@ -101,7 +103,9 @@ uint32_t km_former_version(struct km_store *store, const uint8_t series[KM_ID_LE
     KM_CLEANUP(km_message_freep)
     Kml__Metadata *metadata = object ? km_stored_metadata(object) : NULL;
 
-    return metadata && km_metadata_deleted_ms(metadata) != 0 ? 0 : former;
+    const bool exists = metadata && km_metadata_deleted_ms(metadata) == 0 &&
+                        km_policy_object_of(call, object, metadata).erase_ms == 0;
+    return exists ? former : 0;
 }
 
 /* An application that searches by label must get one key and its certificate, however many versions
@@ -114,7 +118,7 @@ static bool is_version_found(const struct km_call *call, const struct query *que
 
     page->is_torn |= version.changed_index > page->start_index || km_object_is_removed(object);
     if (version.changed_index > page->as_of) {
-        uint32_t former = km_former_version(call->service->store, version.series, page->as_of);
+        uint32_t former = km_former_version(call, version.series, page->as_of);
 
         if (former != 0)
             version.current = former;

@@ -30,8 +30,9 @@ struct km_page {
 enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
                          const struct km_object *object);
 
-/* Like km_store_former_version, but also returns 0 for a deleted version of a secret. */
-uint32_t km_former_version(struct km_store *store, const uint8_t series[KM_ID_LEN], uint64_t as_of);
+/* Like km_store_former_version, but also returns 0 if that version is destroyed or deleted. */
+uint32_t km_former_version(const struct km_call *call, const uint8_t series[KM_ID_LEN],
+                           uint64_t as_of);
 
 /* Finds up to `max` objects (0: a full page) that match `template` (NULL: all) and that the policy
  * lets the call see. `after` and `as_of` are the last id and the index of the previous page, or

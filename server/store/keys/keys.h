@@ -84,8 +84,8 @@ void km_backup_drop_assumptions(struct km_state *state);
 
 /* --- promotions.c --- */
 
-/* Notes whether `series`, which is about to be stored, gets another current version. */
-void km_promotions_note(struct km_state *state, const Kml__Series *series);
+/* Notes that the command being applied replaces `former` as the current version of `series`. */
+void km_promotions_add(struct km_state *state, const uint8_t series[KM_ID_LEN], uint32_t former);
 
 /* --- destruction.c --- */
 

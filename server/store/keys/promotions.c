@@ -12,35 +12,23 @@
 #include <string.h>
 #include <sys/param.h>
 
-/* Returns the current version before the command that is being applied, or 0 for a new key. */
-static uint32_t stored_current(const struct km_state *state, ProtobufCBinaryData id)
-{
-    const Kml__Series *stored = km_series_find(state, id.data, id.len);
-    if (stored)
-        return stored->current;
-
-    const struct km_record *first = km_record_find(state, id.data, id.len);
-    return first && first->created_index < state->index ? 1 : 0;
-}
-
-void km_promotions_note(struct km_state *state, const Kml__Series *series)
+void km_promotions_add(struct km_state *state, const uint8_t series[KM_ID_LEN], uint32_t former)
 {
     struct km_promotions *promotions = &state->promotions;
-    struct km_promotion promotion = {.index = state->index,
-                                     .former = stored_current(state, series->id)};
+    struct km_promotion *latest = &promotions->ring[promotions->n++ % KM_COUNT(promotions->ring)];
 
-    if (promotion.former == 0 || promotion.former == series->current || series->id.len != KM_ID_LEN)
-        return;
-
-    memcpy(promotion.series, series->id.data, KM_ID_LEN);
-    promotions->ring[promotions->n++ % KM_COUNT(promotions->ring)] = promotion;
+    *latest = (struct km_promotion){.index = state->index, .former = former};
+    memcpy(latest->series, series, KM_ID_LEN);
 }
 
-static uint32_t find_former(const struct km_promotions *promotions, const uint8_t series[KM_ID_LEN],
-                            uint64_t index)
+uint32_t km_store_former_version(struct km_store *store, const uint8_t series[KM_ID_LEN],
+                                 uint64_t index)
 {
-    const size_t capacity = KM_COUNT(promotions->ring);
     uint32_t former = 0;
+
+    pthread_rwlock_rdlock(&store->lock);
+    const struct km_promotions *promotions = &store->state->promotions;
+    const size_t capacity = KM_COUNT(promotions->ring);
 
     for (size_t age = 1; age <= MIN(promotions->n, capacity); age++) {
         const struct km_promotion *promotion = &promotions->ring[(promotions->n - age) % capacity];
@@ -51,20 +39,6 @@ static uint32_t find_former(const struct km_promotions *promotions, const uint8_
             former = promotion->former;
     }
 
-    return former;
-}
-
-uint32_t km_store_former_version(struct km_store *store, const uint8_t series[KM_ID_LEN],
-                                 uint64_t index)
-{
-    pthread_rwlock_rdlock(&store->lock);
-    const struct km_state *state = store->state;
-    const uint32_t former = find_former(&state->promotions, series, index);
-    const Kml__Series *stored = former != 0 ? km_series_find(state, series, KM_ID_LEN) : NULL;
-    const Kml__SeriesVersion *version = stored ? km_series_version(stored, former) : NULL;
-    const bool exists = version && version->n_ids > 0 &&
-                        !km_destruction_is_scheduled(state, version->ids, version->n_ids);
-
     pthread_rwlock_unlock(&store->lock);
-    return exists ? former : 0;
+    return former;
 }

@@ -295,10 +295,25 @@ static void remove_series(struct km_state *state, const Kml__Series *series)
     km_table_remove(state, KM_TABLE_SERIES, series->id.data, series->id.len);
 }
 
+/* Returns the current version before the command that is being applied, or 0 for a new key. */
+static uint32_t stored_current(const struct km_state *state, ProtobufCBinaryData id)
+{
+    const Kml__Series *stored = km_series_find(state, id.data, id.len);
+    if (stored)
+        return stored->current;
+
+    const struct km_record *first = km_record_find(state, id.data, id.len);
+    return first && first->created_index < state->index ? 1 : 0;
+}
+
 void km_series_put(struct km_state *state, Kml__Series *series)
 {
+    const uint32_t former = stored_current(state, series->id);
+
+    if (former != 0 && former != series->current && series->id.len == KM_ID_LEN)
+        km_promotions_add(state, series->id.data, former);
+
     *changed_index_of(state, series) = state->index;
-    km_promotions_note(state, series);
     if (km_series_count(series) > 0)
         km_table_put(state, KM_TABLE_SERIES, series->id.data, series->id.len, &series->base);
     else
