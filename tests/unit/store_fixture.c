@@ -10,7 +10,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define CHECKED_COMMANDS_MAX 500 /* in a longer test, checking each would take quadratic time */
+/* Beyond these, checking the invariants after each command would take quadratic time. */
+#define CHECKED_COMMANDS_MAX 500
+#define CHECKED_OBJECTS_MAX 200
 
 static void check_invariants(struct fixture *f)
 {
@@ -121,7 +123,7 @@ static enum km_err apply_packed(struct fixture *f, Kml__Command *command, Kml__R
     assert_int_equal(err, predicted);
     free(packed);
 
-    if (f->index <= CHECKED_COMMANDS_MAX)
+    if (f->index <= CHECKED_COMMANDS_MAX && km_store_object_count(f->store) <= CHECKED_OBJECTS_MAX)
         check_invariants(f);
     return err;
 }
