@@ -10,9 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Beyond these, checking the invariants after each command would take quadratic time. */
-#define CHECKED_COMMANDS_MAX 500
-#define CHECKED_OBJECTS_MAX 200
+#define CHECKED_COMMANDS_MAX 500 /* in a longer test, checking each would take quadratic time */
 
 static void check_invariants(struct fixture *f)
 {
@@ -123,7 +121,7 @@ static enum km_err apply_packed(struct fixture *f, Kml__Command *command, Kml__R
     assert_int_equal(err, predicted);
     free(packed);
 
-    if (f->index <= CHECKED_COMMANDS_MAX && km_store_object_count(f->store) <= CHECKED_OBJECTS_MAX)
+    if (f->index <= CHECKED_COMMANDS_MAX)
         check_invariants(f);
     return err;
 }
