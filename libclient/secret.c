@@ -317,12 +317,15 @@ enum km_err secret_list(struct login *login, const char *prefix, bool folds_dire
 
     /* A version that was written meanwhile may belong to a page that had already been read. A
      * folded list omits versions anyway. */
-    for (size_t i = 0, n = list.n; i < n && !folds_directories; i++)
+    const size_t n_names = list.n;
+    for (size_t i = 0; i < n_names && !folds_directories; i++)
         if (!list.entries[i].has_current)
             KM_TRY(add_versions(login, prefix, false /* folds_directories */, list.entries[i].name,
                                 &list, error));
 
-    keep_one_entry_per_name(&list);
+    if (list.n > n_names)
+        keep_one_entry_per_name(&list);
+
     *ret = list;
     list = (struct secret_list){0};
     return KM_OK;

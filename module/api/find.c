@@ -144,7 +144,7 @@ static CK_RV fetch(struct km_session *session)
     CK_RV rv = km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS,
                               &reply);
 
-    /* During an upgrade, the previous page may have come from a newer server. */
+    /* A server of an earlier release refuses as_of, which a newer one gave with the last page. */
     if (rv == CKR_FUNCTION_NOT_SUPPORTED && op.as_of != 0) {
         find->as_of = 0;
         return fetch(session);

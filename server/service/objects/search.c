@@ -104,7 +104,7 @@ uint32_t km_former_version(const struct km_call *call, const uint8_t series[KM_I
     Kml__Metadata *metadata = object ? km_stored_metadata(object) : NULL;
 
     const bool exists = metadata && km_metadata_deleted_ms(metadata) == 0 &&
-                        km_policy_object_of(call, object, metadata).erase_ms == 0;
+                        km_store_key_state(store, object).erase_ms == 0;
     return exists ? former : 0;
 }
 

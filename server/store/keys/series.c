@@ -295,7 +295,8 @@ static void remove_series(struct km_state *state, const Kml__Series *series)
     km_table_remove(state, KM_TABLE_SERIES, series->id.data, series->id.len);
 }
 
-/* Returns the current version before the command that is being applied, or 0 for a new key. */
+/* Returns the number of the version that is current until km_series_put stores the series: 1 for a
+ * key that was never rotated, and 0 if the command being applied has created the key. */
 static uint32_t stored_current(const struct km_state *state, ProtobufCBinaryData id)
 {
     const Kml__Series *stored = km_series_find(state, id.data, id.len);
