@@ -221,6 +221,12 @@ static void replace_with_text(struct km_secret *secret, BIO *text)
     km_check_allocation(km_secret_new_from(secret, bytes.data, bytes.len) == KM_OK);
 }
 
+static void replace_with_copy(struct km_secret *secret, const struct km_secret *from)
+{
+    km_secret_free(secret);
+    km_check_allocation(km_secret_new_from(secret, from->data, from->len) == KM_OK);
+}
+
 /* Replaces `content` with its plaintext if `passphrase`, which may be empty, is the right one. */
 static bool try_passphrase(struct km_secret *passphrase, struct km_secret *content)
 {
@@ -298,6 +304,26 @@ static enum km_err decrypt(const char *path, struct km_secret *content, struct k
     return err;
 }
 
+/* A command reads its key for each connection, and a decryption takes about half a second. So the
+ * last key stays in memory until the command ends, as the key of an open connection does. */
+static enum km_err decrypt_once(const char *path, struct km_secret *content, struct km_error *error)
+{
+    static struct km_secret last_encrypted;
+    static struct km_secret last_plain;
+
+    if (!km_secret_equal(content, &last_encrypted)) {
+        KM_CLEANUP(km_secret_free) struct km_secret plain = KM_SECRET_EMPTY;
+
+        replace_with_copy(&plain, content);
+        KM_TRY(decrypt(path, &plain, error));
+        replace_with_copy(&last_encrypted, content);
+        replace_with_copy(&last_plain, &plain);
+    }
+
+    replace_with_copy(content, &last_plain);
+    return KM_OK;
+}
+
 /* A token locks after a few wrong PINs, so it gets none that was meant for a file, and none twice.
  */
 static enum km_err open_token(const char *path, struct km_secret *content, struct km_error *error)
@@ -329,7 +355,7 @@ enum km_err admin_key_filter(const char *path, struct km_secret *content, struct
     /* Some commands connect to each server from a thread of its own. */
     pthread_mutex_lock(&lock);
     enum km_err err =
-        is_in_token ? open_token(path, content, error) : decrypt(path, content, error);
+        is_in_token ? open_token(path, content, error) : decrypt_once(path, content, error);
     pthread_mutex_unlock(&lock);
     return err;
 }

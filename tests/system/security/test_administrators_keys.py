@@ -4,6 +4,8 @@
 import shutil
 import subprocess
 
+import pytest
+
 from fixture import wait_until
 from fixture.bootstrap import UNATTENDED, BootstrapTest, contents
 from fixture.enrollment import succeeded
@@ -62,6 +64,21 @@ class AdministratorsKeys(BootstrapTest):
         terminal = Terminal("doctor", "--dir", self.a.directory, KEYMOOT_PASSPHRASE_FILE="")
         terminal.finish()
         self.assertRegex(terminal.output, rb"ok +ca-key(?s:.*)ok +secrets")
+
+    @pytest.mark.no_sanitizer
+    @pytest.mark.program("gdb")
+    def test_a_passphrase_is_costly_to_guess_and_a_command_derives_it_once(self):
+        self.create(*self.new_hsm(self.a))
+        parse = ["openssl", "asn1parse", "-in", self.admin / "operator.key"]
+        self.assertRegex(subprocess.check_output(parse, text=True), rf"INTEGER +:0*{600_000:X}\n")
+
+        # The HSM does not decrypt a copy. The command opens several connections.
+        copy = shutil.copytree(self.admin, self.cluster.directory / "copy")
+        script = "set breakpoint pending on", r'dprintf EVP_PBE_CipherInit_ex,"PBE\n"', "run"
+        gdb = ["gdb", "--batch", *(f"--eval-command={line}" for line in script)]
+        gdb += ["--return-child-result", "--args"]
+        process = self.as_role("operator", "master-key", "status", admin=copy, launcher=gdb)
+        self.assertEqual(succeeded(process).stdout.splitlines().count("PBE"), 1)
 
     def test_keys_that_are_issued_outside_the_servers_directory_get_a_passphrase(self):
         self.create(*self.new_hsm(self.a))
