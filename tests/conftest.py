@@ -102,6 +102,13 @@ def pytest_collection():
     gc.enable()
 
 
+def pytest_ignore_collect(collection_path, config):
+    """Collecting all files would take each worker several seconds."""
+    if config.option.part and collection_path.match("test_*.py"):
+        file = str(collection_path.relative_to(config.rootpath))
+        return None if parts.may_have_tests_in(config.option.part, file) else True
+
+
 def describe(item):
     group = item.get_closest_marker("xdist_group")
     marks = frozenset(mark.name for mark in item.iter_markers())

@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+import parts
 from collection import collect
 from fixture.environment import SOURCE
 
@@ -31,6 +32,13 @@ def test_pytest_collects_every_python_test():
 
     assert len(defined) > 500
     assert defined - collected == {EXAMPLE}
+
+
+@pytest.mark.xdist_group("collection")
+def test_each_part_collects_the_files_of_its_tests():
+    for part in parts.TABLE.sections():
+        files = {test.name.partition("::")[0] for test in parts.select(part, collect())}
+        assert [file for file in files if not parts.may_have_tests_in(part, file)] == [], part
 
 
 def shell_scripts():

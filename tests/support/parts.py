@@ -47,6 +47,21 @@ def _position(part, test):
     return next((i for i, pattern in enumerate(patterns) if matches(pattern, test)), None)
 
 
+def may_have_tests_in(name, file):
+    """Returns False only if the patterns of a part, a shard or a set exclude the whole file."""
+    part = name.removeprefix("debian13-").partition(".")[0]
+    if members := setting(part, "parts"):
+        return any(may_have_tests_in(member, file) for member in members)
+
+    def may_match(pattern):
+        path, extension, _ = pattern.partition(".py")
+        if extension:
+            return _expression(path + extension).match(file)
+        return pattern[0] == "@" or file.startswith(pattern.partition("*")[0])
+
+    return any(may_match(pattern) for pattern in setting(part, "tests") if pattern[0] != "!")
+
+
 @functools.cache
 def owner(test):
     """Returns the first part that matches the test."""
