@@ -499,12 +499,12 @@ static void an_interrupted_walk_continues_where_it_stopped(void **state)
     }
 }
 
-static void a_hundred_thousand_pairs_fit_and_are_found(void **state)
+[[maybe_unused]] static void a_hundred_thousand_pairs_fit_and_are_found(void **state)
 {
     measure(*state, "P-256", 0, SANITIZED ? 5000 : 100000);
 }
 
-static void rsa_pairs_fit_too(void **state)
+[[maybe_unused]] static void rsa_pairs_fit_too(void **state)
 {
     measure(*state, "RSA-2048", 2048, SANITIZED ? 2000 : 20000);
 }
@@ -518,8 +518,10 @@ int main(void)
         TEST(pagination_continues_after_a_destroyed_object),
         TEST(readers_see_consistent_state_during_changes),
         TEST(an_interrupted_walk_continues_where_it_stopped),
+#ifndef __SANITIZE_THREAD__ /* they start no thread, and would take minutes */
         TEST(a_hundred_thousand_pairs_fit_and_are_found),
         TEST(rsa_pairs_fit_too),
+#endif
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
