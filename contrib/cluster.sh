@@ -69,10 +69,11 @@ cluster_softhsm_conf() {
 }
 
 # Each server named in $cluster_hsms (for example "a b") gets its own SoftHSMv2 token and PINs.
+# $cluster_hsm_library replaces the library.
 # cluster_softhsm DIR NAME: creates the token unless it exists, and prints the [hsm] section.
 cluster_softhsm() {
     local hsm=$1/$2/hsm library
-    library=$(cluster_softhsm_library) || return 1
+    library=${cluster_hsm_library:-$(cluster_softhsm_library)} || return 1
 
     mkdir -p "$hsm"
     cluster_softhsm_conf "$hsm/tokens" >"$hsm/softhsm2.conf"

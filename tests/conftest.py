@@ -17,7 +17,7 @@ import pytest
 import parts
 import summary
 from fixture import needs, suites
-from fixture.environment import BUILD, PASSPHRASE, SOURCE
+from fixture.environment import BUILD, PASSPHRASE, QUICK_RSA, SOURCE
 from progress import Progress
 
 MINUTES_TIMEOUT_S = 3 * 3600
@@ -81,6 +81,7 @@ def pytest_configure(config):
         os.environ["TEST_PASSPHRASE"] = PASSPHRASE
         os.environ["KEYMOOT_PASSPHRASE_FILE"] = "env:TEST_PASSPHRASE"
         os.environ["KEYMOOT_BUILD"] = str(BUILD)
+        os.environ["cluster_hsm_library"] = str(QUICK_RSA)  # for contrib/cluster.sh
         os.environ["PATH"] += ":/usr/sbin"
 
         saved_keys = tempfile.TemporaryDirectory(prefix="keymoot-keys.")

@@ -33,6 +33,7 @@ include tests/system/formats/local.mk
 include tests/system/hosts/local.mk
 include tests/bench/local.mk
 include tests/fuzz/local.mk
+include tests/support/quick_rsa/local.mk
 include tests/unit/local.mk
 include tests/support/fake_hsm/local.mk
 endif

@@ -16,15 +16,10 @@
 
 static const char *library_path(void)
 {
-    static const char *const places[] = {
-        "/usr/lib/softhsm/libsofthsm2.so", "/usr/lib64/softhsm/libsofthsm2.so",
-        "/usr/lib/pkcs11/libsofthsm2.so", "/usr/lib64/pkcs11/libsofthsm2.so"};
+    static char path[PATH_MAX];
 
-    for (size_t i = 0; i < sizeof(places) / sizeof(places[0]); i++)
-        if (access(places[i], R_OK) == 0)
-            return places[i];
-
-    return NULL;
+    assert_non_null(realpath("tests/support/quick_rsa/libsofthsm2.so", path));
+    return path;
 }
 
 int hsm_begin(char **argv)
@@ -35,7 +30,7 @@ int hsm_begin(char **argv)
         return child;
 
     km_hsm_program_keep("/proc/self/exe");
-    if (library_path() != NULL && system("softhsm2-util --version >/dev/null 2>&1") == 0)
+    if (system("softhsm2-util --version >/dev/null 2>&1") == 0)
         return -1;
 
     puts("skipped: SoftHSMv2 is not installed");

@@ -10,12 +10,14 @@
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "tests/unit/wait.h"
 
+#include <limits.h>
+
 struct hsm {
     char dir[64];
     char pin[96];
     char so_pin[96];
     char variable[112];
-    char real_library[96];
+    char real_library[PATH_MAX + 32];
     char settings[96];
     const char *environment[4];
     struct km_hsm_conf conf;

@@ -52,6 +52,8 @@ builtin_fixture = tests/unit/builtin_fixture.c tests/unit/builtin_fixture.h \
 	tests/unit/tmpl.h
 hsm_fixture = tests/unit/hsm_fixture.c tests/unit/hsm_fixture.h tests/unit/unit.h \
 	$(builtin_fixture)
+hsm_fixture_object = tests/unit/hsm_fixture.o
+$(hsm_fixture_object): | $(quick_softhsm)
 disk_fixture = tests/unit/disk_fixture.c tests/unit/disk_fixture.h tests/unit/unit.h
 server_fixture = tests/unit/server_fixture.c tests/unit/server_fixture.h tests/unit/unit.h \
 	tests/unit/service_call.h \

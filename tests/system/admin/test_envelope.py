@@ -16,17 +16,13 @@ from .envelope_case import CHUNK_LEN, DATA, HEADER_LEN, LABEL_FIELD, OVERHEAD, T
 from .envelope_case import CLUSTER_FIELD, SIGNATURE_LEN, EnvelopeCase, with_field, with_flipped_bit
 from fixture import BUILD, TEST_POLICY, USER_PIN, ck, mechanism, wait_until
 from fixture.backup import restore, take_backup
-from fixture.environment import TIMEOUT_S
+from fixture.environment import TIMEOUT_S, preloading
 from fixture.interrupt import LIBRARY, interruptions
 from fixture.terminal import WAIT
 
 SEALED_CHUNK_LEN = CHUNK_LEN + OVERHEAD
 
-WITHOUT_TMPFILE = {
-    "LD_PRELOAD": str(LIBRARY),
-    "ASAN_OPTIONS": os.environ.get("ASAN_OPTIONS", "") + ":verify_asan_link_order=0",
-    "INTERRUPT_NO_TMPFILE": "1",
-}
+WITHOUT_TMPFILE = preloading(LIBRARY) | {"INTERRUPT_NO_TMPFILE": "1"}
 
 
 class Encryption(EnvelopeCase):

@@ -20,6 +20,7 @@ from fixture.cluster import config_option
 from fixture.enrollment import fingerprint, succeeded
 from fixture.environment import SOURCE, TIMEOUT_S
 from fixture.needs import can_create_namespaces
+from fixture.pkcs8 import make_quick_to_decrypt
 from fixture.remedy import advised
 
 pytestmark = pytest.mark.regression
@@ -58,6 +59,8 @@ class RemedyTest(BootstrapTest):
         options = [*self.create_arguments()[2:], *self.new_hsm(self.a)]
         message = self.follow(message, "cluster create", *options, who=None)
         self.assertEqual(advised(message, "keymootd")[1:], ["--config", str(self.a.config)])
+        for key in self.admin.rglob("*.key"):
+            make_quick_to_decrypt(key)
         self.a.start()
         self.cluster.operator().list_tokens()
         self.follow(message, "hsm init")

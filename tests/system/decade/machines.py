@@ -51,6 +51,7 @@ configure() {
 configure $source/contrib/openssl.cnf.in /usr/share/keymoot
 for unit in $source/contrib/systemd/*.in; do configure $unit /usr/lib/systemd/system; done
 
+install -t /usr/lib/softhsm $build/tests/support/quick_rsa/libsofthsm2.so
 install $source/tests/system/decade/systemctl.py /usr/bin/systemctl
 install $source/tests/system/decade/remote.py /usr/bin/ssh
 install $source/tests/system/decade/remote.py /usr/bin/scp

@@ -19,6 +19,7 @@ from fixture import BUILD, USER_PIN, ClusterTest, master_key, mechanism, outcome
 from fixture import TEST_POLICY, require_ok, wait_until, wire
 from fixture.agent import Agent
 from fixture.enrollment import enroll
+from fixture.environment import preloading
 
 
 class SeparationTest(ClusterTest):
@@ -99,9 +100,7 @@ class Memory(SeparationTest):
 
 def intruder_environment(directory):
     """Copies the intruder to a directory in which the sandbox may write."""
-    return {
-        "LD_PRELOAD": str(BUILD / "tests/system/security/intruder.so"),
-        "ASAN_OPTIONS": os.environ.get("ASAN_OPTIONS", "") + ":verify_asan_link_order=0",
+    return preloading(BUILD / "tests/system/security/intruder.so") | {
         "INTRUDER": shutil.copy(sys.executable, directory),
         "INTRUDER_SCRIPT": shutil.copy(Path(__file__).with_name("intruder.py"), directory),
     }
