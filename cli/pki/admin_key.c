@@ -74,6 +74,12 @@ static bool find_protected_server(const char *near, struct local_server *ret)
            km_source_protection(ret->conf.master_key) != KM_PROTECTION_NONE;
 }
 
+static void replace_with_copy(struct km_secret *secret, const struct km_secret *from)
+{
+    km_secret_free(secret);
+    km_check_allocation(km_secret_new_from(secret, from->data, from->len) == KM_OK);
+}
+
 /* --- passphrases --- */
 
 void admin_key_forbid_prompts(void)
@@ -143,7 +149,7 @@ static enum km_err read_new_passphrase(const char *what, struct km_secret *ret,
 
     if (pin_get_variable(VARIABLE)) {
         KM_TRY(enter_passphrase(what, error));
-        km_check_allocation(km_secret_new_from(ret, entered.data, entered.len) == KM_OK);
+        replace_with_copy(ret, &entered);
         return KM_OK;
     }
 
@@ -217,14 +223,7 @@ static void replace_with_text(struct km_secret *secret, BIO *text)
 {
     ProtobufCBinaryData bytes = identity_bio_bytes(text);
 
-    km_secret_free(secret);
-    km_check_allocation(km_secret_new_from(secret, bytes.data, bytes.len) == KM_OK);
-}
-
-static void replace_with_copy(struct km_secret *secret, const struct km_secret *from)
-{
-    km_secret_free(secret);
-    km_check_allocation(km_secret_new_from(secret, from->data, from->len) == KM_OK);
+    replace_with_copy(secret, &(struct km_secret){.data = bytes.data, .len = bytes.len});
 }
 
 /* Replaces `content` with its plaintext if `passphrase`, which may be empty, is the right one. */
