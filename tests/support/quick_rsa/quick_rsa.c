@@ -52,23 +52,31 @@ static int generate(RSA *rsa, int bits, BIGNUM *e, [[maybe_unused]] BN_GENCB *ca
     BIGNUM *dp = BN_new(), *dq = BN_new(), *q_inverse = BN_new();
     BN_CTX *ctx = BN_CTX_new();
 
-    /* `rsa` now owns the numbers. These calls fail if one of them is NULL. */
+    /* Gives the numbers to `rsa`, which frees them, before they are computed. These calls also
+     * fail if an allocation above has failed. */
     bool is_ok = ctx && RSA_set0_key(rsa, n, BN_dup(e), d) && RSA_set0_factors(rsa, p, q) &&
                  RSA_set0_crt_params(rsa, dp, dq, q_inverse);
 
-    /* Until the end, `dp` and `dq` are p - 1 and q - 1, and `n` is their least common multiple. */
-    is_ok = is_ok && find_prime(p, dp, bits - bits / 2, e, ctx);
-    is_ok = is_ok && find_prime(q, dq, bits / 2, e, ctx);
-    is_ok = is_ok && BN_gcd(d, dp, dq, ctx) && BN_mul(n, dp, dq, ctx) && BN_div(n, NULL, n, d, ctx);
-    is_ok = is_ok && BN_mod_inverse(d, e, n, ctx) && BN_mod_inverse(q_inverse, q, p, ctx);
-    is_ok = is_ok && BN_mod(dp, d, dp, ctx) && BN_mod(dq, d, dq, ctx) && BN_mul(n, p, q, ctx);
+    BIGNUM *p_minus_1 = BN_new(), *q_minus_1 = BN_new(), *gcd = BN_new(), *lcm = BN_new();
+    is_ok = is_ok && p_minus_1 && q_minus_1 && gcd && lcm;
+    is_ok = is_ok && find_prime(p, p_minus_1, bits - bits / 2, e, ctx);
+    is_ok = is_ok && find_prime(q, q_minus_1, bits / 2, e, ctx);
+    is_ok = is_ok && BN_gcd(gcd, p_minus_1, q_minus_1, ctx);
+    is_ok = is_ok && BN_mul(lcm, p_minus_1, q_minus_1, ctx) && BN_div(lcm, NULL, lcm, gcd, ctx);
+    is_ok = is_ok && BN_mod_inverse(d, e, lcm, ctx) && BN_mod_inverse(q_inverse, q, p, ctx);
+    is_ok = is_ok && BN_mod(dp, d, p_minus_1, ctx) && BN_mod(dq, d, q_minus_1, ctx);
+    is_ok = is_ok && BN_mul(n, p, q, ctx);
 
+    BN_free(p_minus_1);
+    BN_free(q_minus_1);
+    BN_free(gcd);
+    BN_free(lcm);
     BN_CTX_free(ctx);
     return is_ok;
 }
 
-/* With a copy of the method, OpenSSL would take every RSA key for that of an engine. In OpenSSL 4
- * the method is read-only, so keys are generated as usual. */
+/* Changes OpenSSL's own RSA_METHOD, because OpenSSL treats a key with any other method as foreign
+ * and uses different code for it. OpenSSL 4 has made that method read-only, and is left alone. */
 [[gnu::constructor]] static void install(void)
 {
     if (OPENSSL_version_major() == 3)
