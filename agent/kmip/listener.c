@@ -437,6 +437,11 @@ static void check_connections(struct kmip_listener *listener)
     pthread_mutex_unlock(&listener->lock);
 }
 
+static const X509_NAME *issuer_of(const SSL_CTX *tls)
+{
+    return X509_get_issuer_name(SSL_CTX_get0_certificate(tls));
+}
+
 /* Open connections keep their references to the previous context. */
 static enum km_err update_certificate(struct kmip_listener *listener, struct km_error *error)
 {
@@ -449,6 +454,13 @@ static enum km_err update_certificate(struct kmip_listener *listener, struct km_
     listener->certificate_stamp = stamp;
     if (kmip_tls_load(listener->certificate_file, &listener->tls, error) != KM_OK)
         return KM_ERR_TLS;
+
+    /* A new CA is intended after a theft, so the certificate is used regardless. */
+    if (previous && X509_NAME_cmp(issuer_of(previous), issuer_of(listener->tls)) != 0)
+        km_log(KM_LOG_WARN,
+               "the new %s is from another CA, so clients with the previous ca.pem cannot "
+               "connect" KM_REMEDY "to keep them, issue it again with their CA's --ca-dir",
+               listener->certificate_file);
 
     SSL_CTX_free(previous);
     listener->metrics.certificate_end_s =

@@ -117,6 +117,8 @@ static enum km_err create_ca(const char *dir, const struct pki_paths *paths, str
     KM_TRY(pki_pair_write(paths, ca.cert, ca.key, false /* is_forced */, error));
 
     km_print(stdout, "Created the KMIP CA in %s. Keep it off the gateways.\n", dir);
+    km_print(stdout, "Clients of an earlier CA will refuse this certificate. To keep them, issue "
+                     "it again with their CA's --ca-dir.\n");
     return KM_OK;
 }
 

@@ -426,6 +426,9 @@ class Kmip(Application):
 
         install = f"install -o keymoot-kmip -m 600 kmip-1/kmip.pem {self.DIRECTORY}"
         self.machine.follow(self.GUIDE, install)
+        if self.keys:
+            self.call()  # the client trusts the new certificate without a change
+
         certificate = f"{directory}/client.crt"
         invite = f"keymoot identity invite kmip/ceph --token kmip --certificate {certificate}"
 

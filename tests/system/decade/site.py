@@ -247,6 +247,7 @@ class Site:
 
         # From now on, every approval has the new officer's vote.
         self.officers.reverse()
+        old.shell(f"scp -rp kmip-ca {new_name}:")
         revoke = ("commands.md", "keymoot identity revoke {}", f"officer/{old_name}")
         self.with_approval(self.officer, *revoke, options="--yes")
         assert "revoked" in old.follow("commands.md", "keymoot identity list", check=False).stderr

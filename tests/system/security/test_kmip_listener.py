@@ -195,11 +195,22 @@ class ListenerTest(unittest.TestCase):
         expiry = "certificate_expiry_timestamp_seconds"
         wait_until(lambda: 0 < self.gateway.metrics()[expiry] - time.time() < DAY, "it is in use")
         client.call("QUERY")
+        self.assertRegex(self.gateway.log(), "kmip.pem is from another CA.*--ca-dir")
 
         # With this CA, the test can make certificates that `kmip issue` does not.
         self.assert_handshake_fails(self.context(other.issue(days=-1)), "has expired")
         self.assert_handshake_fails(self.context(other.issue("CN=a/b")), "is not from")
         self.assertEqual(self.ask(self.context(other.issue())), "AUTHENTICATION_NOT_SUCCESSFUL")
+
+    def test_a_renewed_certificate_needs_no_change_of_the_clients(self):
+        self.gateway.start()
+        files = self.gateway.issue("gateway", "--host", self.gateway.address[0], "--days", "1")
+        write_private(self.gateway.certificate_file, (files / "kmip.pem").read_bytes())
+
+        expiry = "certificate_expiry_timestamp_seconds"
+        wait_until(lambda: self.gateway.metrics()[expiry] - time.time() < 2 * DAY, "it is in use")
+        self.confirmed().call("QUERY")
+        self.assertNotIn("another CA", self.gateway.log())
 
     def test_revocation_ends_an_open_connection_at_another_gateway(self):
         second = Gateway(self, self.cluster, port=self.gateway.address[1] + 1).start()
