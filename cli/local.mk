@@ -4,7 +4,7 @@ bin_PROGRAMS += keymoot
 keymoot_CFLAGS = $(cli_flags)
 keymoot_LDFLAGS = $(program_link_flags)
 keymoot_LDADD = cli/libkmcli.a $(program_archives) $(tools_libs) $(program_libs) \
-	$(SMARTCOLS_LIBS) $(SYSTEMD_LIBS)
+	$(SMARTCOLS_LIBS)
 keymoot_SOURCES = cli/commands.c cli/commands.h cli/complete.c cli/main.c
 EXTRA_keymoot_DEPENDENCIES = keymoot-agent$(EXEEXT) keymoot-console$(EXEEXT) \
 	keymoot-key-restore$(EXEEXT)

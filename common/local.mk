@@ -207,6 +207,7 @@ common_libkmtools_la_SOURCES = \
 	common/util/result.h \
 	common/util/sandbox.c \
 	common/util/sandbox.h \
+	common/util/systemd.h \
 	common/util/terminal.c \
 	common/util/terminal.h \
 	common/util/try.h \

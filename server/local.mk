@@ -31,7 +31,7 @@ keymoot_key_restore_SOURCES = server/key_restore/main.c
 keymoot_key_restore_CFLAGS = $(cli_flags)
 keymoot_key_restore_LDFLAGS = $(program_link_flags)
 keymoot_key_restore_LDADD = cli/libkmcli.a $(program_archives) $(server_libs) $(program_libs) \
-	$(SMARTCOLS_LIBS) $(SYSTEMD_LIBS)
+	$(SMARTCOLS_LIBS)
 
 keymootd_SOURCES = \
 	server/dev/dev.c \

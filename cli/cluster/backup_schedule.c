@@ -17,12 +17,12 @@
 #include "common/policy/policy.h"
 #include "common/program/process.h"
 #include "common/util/log.h"
+#include "common/util/systemd.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
 
 #include <string.h>
-#include <systemd/sd-daemon.h>
 #include <unistd.h>
 
 #define DEFAULT_DESTINATION "/var/backups/keymoot"
@@ -343,7 +343,7 @@ static enum cli_exit start(const struct schedule *job)
     const char *enable[] = {"systemctl", "enable", "--quiet", "--now", "keymoot-backup.timer",
                             NULL};
     const char *run[] = {"systemctl", "start", "keymoot-backup", NULL};
-    bool has_timer = strcmp(job->dir, CLI_CONF_DIR) == 0 && sd_booted() > 0;
+    bool has_timer = strcmp(job->dir, CLI_CONF_DIR) == 0 && km_has_systemd();
 
     km_result_set("started=%d", false);
     if (!has_timer) {

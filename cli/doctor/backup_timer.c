@@ -10,6 +10,7 @@
 #include "cli/pki/local_server.h"
 #include "common/util/file.h"
 #include "common/util/quote.h"
+#include "common/util/systemd.h"
 
 #include <ctype.h>
 #include <errno.h>
@@ -17,7 +18,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-#include <systemd/sd-daemon.h>
 #include <unistd.h>
 
 #define BACKUP_TIMER "keymoot-backup.timer"
@@ -110,7 +110,7 @@ void doctor_check_backup_timer(struct doctor *doctor)
                               "docs/guides/replace-the-ca.md");
     }
 
-    if (doctor->is_production && strcmp(doctor->dir, CLI_CONF_DIR) == 0 && sd_booted() > 0 &&
+    if (doctor->is_production && strcmp(doctor->dir, CLI_CONF_DIR) == 0 && km_has_systemd() &&
         !doctor_is_unit_active(BACKUP_TIMER)) {
         doctor_add(doctor, DOCTOR_WARNING, BACKUP_TIMER " is not running");
         doctor_remedy(doctor, "run `systemctl enable --now keymoot-backup.timer`");

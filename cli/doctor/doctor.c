@@ -13,13 +13,13 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/systemd.h"
 #include "common/util/try.h"
 
 #include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-#include <systemd/sd-daemon.h>
 #include <unistd.h>
 
 #define DEFAULT_TIMEOUT_S 3
@@ -213,7 +213,7 @@ static void add_client(struct doctor *doctor, const char *path, enum doctor_role
 
 bool doctor_is_unit_active(const char *unit)
 {
-    return sd_booted() > 0 &&
+    return km_has_systemd() &&
            km_program_run((const char *[]){"systemctl", "is-active", "--quiet", unit, NULL});
 }
 

@@ -11,13 +11,13 @@
 #include "common/util/log.h"
 #include "common/util/quote.h"
 #include "common/util/sanitize.h"
+#include "common/util/systemd.h"
 
 #include <arpa/inet.h>
 #include <errno.h>
 #include <netdb.h>
 #include <stdlib.h>
 #include <string.h>
-#include <systemd/sd-daemon.h>
 #include <unistd.h>
 
 #define ATTEMPT_MS 3000
@@ -170,7 +170,7 @@ enum cli_exit setup_check_ports(const struct setup *setup)
 
 bool setup_uses_systemd(const struct setup *setup)
 {
-    return strcmp(setup->dir, CLI_CONF_DIR) == 0 && geteuid() == 0 && sd_booted() > 0;
+    return strcmp(setup->dir, CLI_CONF_DIR) == 0 && geteuid() == 0 && km_has_systemd();
 }
 
 static const char *log_hint(const struct setup *setup)

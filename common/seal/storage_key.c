@@ -10,6 +10,7 @@
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/sha256.h"
+#include "common/util/systemd.h"
 #include "common/util/try.h"
 #include "common/util/wait.h"
 #include "common/wire/message.h"
@@ -81,9 +82,8 @@ static bool has_tpm(const char *config)
     if (realpath(config, resolved) && strcmp(resolved, KM_SERVICE_CONFIG) == 0)
         config = resolved;
 
-    return getenv("SYSTEMD_TPM2_DEVICE") ||
-           (strcmp(config, KM_SERVICE_CONFIG) == 0 && access("/run/systemd/system", F_OK) == 0 &&
-            access("/dev/tpmrm0", F_OK) == 0);
+    return getenv("SYSTEMD_TPM2_DEVICE") || (strcmp(config, KM_SERVICE_CONFIG) == 0 &&
+                                             km_has_systemd() && access("/dev/tpmrm0", F_OK) == 0);
 }
 
 enum km_protection km_protection_best(const char *config, bool has_hsm)

@@ -13,6 +13,7 @@
 #include "common/seal/secret_source.h"
 #include "common/config/service_user.h"
 #include "common/util/result.h"
+#include "common/util/systemd.h"
 
 #include <jansson.h>
 #include <pwd.h>
@@ -126,7 +127,7 @@ static bool is_below(const char *path, const char *const *directories)
 /* An administrator who has changed the unit may have opened other paths. */
 static bool has_packaged_unit(const char *config)
 {
-    return is_service_config(config) && km_file_exists("/run/systemd/system") &&
+    return is_service_config(config) && km_has_systemd() &&
            !km_file_exists("/etc/systemd/system/keymootd.service") &&
            !km_file_exists("/etc/systemd/system/keymootd.service.d");
 }
