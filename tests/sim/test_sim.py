@@ -21,7 +21,28 @@ MUTANTS = re.findall(r'^MUTANT\("([^"]+)"', TABLE, re.MULTILINE)
 
 # Few seeds expose these mutants, so their search begins at one that did. If a change of the servers
 # makes that seed pass, the search continues with the next ones.
-FIRST_SEEDS = {"early-grant": 765, "bug-g": 120, "bug-n": 16, "bug-q": 272, "bug-s": 188}
+FIRST_SEEDS = {
+    "no-identity-wait": 7,
+    "no-lease-wait-retry": 9,
+    "no-election-wait": 5,
+    "early-grant": 765,
+    "no-round": 25,
+    "early-vote": 88,
+    "no-barrier": 27,
+    "early-read": 7,
+    "no-lookup-lease": 8,
+    "no-gossip": 24,
+    "late-gossip": 12,
+    "no-lower": 10,
+    "no-watermark": 7,
+    "no-crc": 30,
+    "bug-a": 47,
+    "bug-g": 120,
+    "bug-l": 36,
+    "bug-n": 16,
+    "bug-q": 272,
+    "bug-s": 188,
+}
 
 
 def test_a_few_seeds(run_suite):
