@@ -138,5 +138,11 @@ AS_CASE([$host_cpu], [x86_64], [HARDEN="$HARDEN -fcf-protection"])
 AC_SUBST([HARDEN])
 AC_SUBST([HARDEN_LDFLAGS], ["-Wl,-z,relro -Wl,-z,now -Wl,-z,noexecstack"])
 
+AC_ARG_ENABLE([precompiled-headers],
+  [AS_HELP_STRING([--enable-precompiled-headers], [build faster with GCC; not for ccache])],
+  [], [enable_precompiled_headers=no])
+AC_CHECK_DECL([__clang__], [enable_precompiled_headers=no])
+AM_CONDITIONAL([PRECOMPILED], [test "$enable_precompiled_headers" = yes])
+
 AC_CONFIG_FILES([Makefile])
 AC_OUTPUT

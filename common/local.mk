@@ -10,6 +10,20 @@ BUILT_SOURCES += $(common_generated)
 CLEANFILES += $(common_generated)
 EXTRA_DIST += common/wire/wire.proto
 
+# GCC takes the file in the directory precompiled.h.gch that has the source file's options.
+EXTRA_DIST += common/precompiled.h
+if PRECOMPILED
+precompiled = common/precompiled.h.gch
+precompiled_files = $(precompiled)/programs $(precompiled)/libraries $(precompiled)/tests
+BUILT_SOURCES += $(precompiled_files)
+CLEANFILES += $(precompiled_files)
+%.o %.lo: private AM_CPPFLAGS += -include common/precompiled.h
+%.gch/libraries: CFLAGS += -fPIC
+%.gch/tests: CFLAGS += -Og
+$(precompiled_files): $(srcdir)/common/precompiled.h Makefile
+	$(AM_V_GEN)$(MKDIR_P) $(@D) && $(COMPILE) -x c-header -o $(@D).$(@F) $< && mv $(@D).$(@F) $@
+endif
+
 # The names of the return values, as NAME(CKR_OK) and so on.
 BUILT_SOURCES += common/pkcs11/rv.inc
 CLEANFILES += common/pkcs11/rv.inc

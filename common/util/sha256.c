@@ -3,11 +3,12 @@
  * OpenSSL 3's SHA256() and EVP_Digest() look the algorithm up and allocate memory. That can fail,
  * and takes longer than hashing a short input, so this file uses the older interface. Any thread.
  */
-#define OPENSSL_SUPPRESS_DEPRECATED
 #include "common/util/sha256.h"
 
 #include <openssl/crypto.h>
 #include <openssl/sha.h>
+
+#pragma GCC diagnostic ignored "-Wdeprecated-declarations"
 
 void km_sha256(const void *data, size_t len, uint8_t ret[KM_SHA256_LEN])
 {

@@ -75,7 +75,7 @@ static CK_OBJECT_CLASS secret_class = CKO_SECRET_KEY;
 static CK_KEY_TYPE aes_type = CKK_AES;
 
 /* The keys up to AES come from operations_make_keys(). The others are generated on first use. */
-enum { ECDSA, RSA, AES, P384, ED25519, ECDH, OAEP, HMAC, CMAC, KEK };
+enum { ECDSA, RSA_PAIR, AES, P384, ED25519, ECDH, OAEP, HMAC, CMAC, KEK };
 
 static const struct key {
     char *label;
@@ -89,7 +89,7 @@ static const struct key {
 #define BITS ATTRIBUTE(CKA_MODULUS_BITS, rsa_bits)
 #define BYTES ATTRIBUTE(CKA_VALUE_LEN, secret_len)
     [ECDSA] = {"bench-ecdsa", CKM_EC_KEY_PAIR_GEN, CKA_SIGN, CKA_VERIFY, CURVE(p256)},
-    [RSA] = {"bench-rsa", CKM_RSA_PKCS_KEY_PAIR_GEN, CKA_SIGN, CKA_VERIFY, BITS},
+    [RSA_PAIR] = {"bench-rsa", CKM_RSA_PKCS_KEY_PAIR_GEN, CKA_SIGN, CKA_VERIFY, BITS},
     [AES] = {"bench-aes", CKM_AES_KEY_GEN, CKA_ENCRYPT, CKA_DECRYPT, BYTES},
     [P384] = {"bench-p384", CKM_EC_KEY_PAIR_GEN, CKA_SIGN, CKA_VERIFY, CURVE(p384)},
     [ED25519] = {"bench-ed", CKM_EC_EDWARDS_KEY_PAIR_GEN, CKA_SIGN, CKA_VERIFY, CURVE(ed25519)},
@@ -450,12 +450,12 @@ static const struct operation operations[] = {
     {"ecdsa", sign, &keys[ECDSA], CKM_ECDSA, 32, NULL},
     {"p384", sign, &keys[P384], CKM_ECDSA, 48, NULL},
     {"ed25519", sign, &keys[ED25519], CKM_EDDSA, 32, NULL},
-    {"rsa", sign, &keys[RSA], CKM_RSA_PKCS, 51, NULL},
-    {"pss", sign, &keys[RSA], CKM_SHA256_RSA_PKCS_PSS, 32, NULL},
+    {"rsa", sign, &keys[RSA_PAIR], CKM_RSA_PKCS, 51, NULL},
+    {"pss", sign, &keys[RSA_PAIR], CKM_SHA256_RSA_PKCS_PSS, 32, NULL},
     {"hmac", sign, &keys[HMAC], CKM_SHA256_HMAC, 32, NULL},
     {"cmac", sign, &keys[CMAC], CKM_AES_CMAC, 32, NULL},
     {"ecdsa-verify", verify, &keys[ECDSA], CKM_ECDSA, 32, prepare_verify},
-    {"rsa-verify", verify, &keys[RSA], CKM_RSA_PKCS, 51, prepare_verify},
+    {"rsa-verify", verify, &keys[RSA_PAIR], CKM_RSA_PKCS, 51, prepare_verify},
     {"gcm", encrypt, &keys[AES], CKM_AES_GCM, 16384, NULL},
     {"cbc", encrypt, &keys[AES], CKM_AES_CBC_PAD, 16384, NULL},
     {"gcm-decrypt", decrypt, &keys[AES], CKM_AES_GCM, 16384, encrypt},

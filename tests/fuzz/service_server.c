@@ -3,7 +3,9 @@
  * Builds a new server for each input. The linker's --wrap option (local.mk) replaces the functions
  * that would make a run slow or unrepeatable, so the server's code needs no test hooks.
  */
-#define OPENSSL_SUPPRESS_DEPRECATED /* the alternative to RAND_METHOD is a whole provider */
+/* The alternative to RAND_METHOD is a whole provider. */
+#pragma GCC diagnostic ignored "-Wdeprecated-declarations"
+
 #include "tests/fuzz/service_server.h"
 
 #include "common/policy/policy.h"

@@ -4,7 +4,9 @@
  */
 #include "config.h"
 
-#define OPENSSL_SUPPRESS_DEPRECATED /* nothing else only removes OAEP padding */
+/* Only a deprecated function removes OAEP padding without decrypting. */
+#pragma GCC diagnostic ignored "-Wdeprecated-declarations"
+
 #include "tests/support/fake_hsm/fake_hsm.h"
 
 #include "common/util/array.h"
