@@ -458,8 +458,8 @@ static enum km_err update_certificate(struct kmip_listener *listener, struct km_
     /* A new CA is intended after a theft, so the certificate is used regardless. */
     if (previous && X509_NAME_cmp(issuer_of(previous), issuer_of(listener->tls)) != 0)
         km_log(KM_LOG_WARN,
-               "the new %s is from another CA, so clients with the previous ca.pem cannot "
-               "connect" KM_REMEDY "to keep them, issue it again with their CA's --ca-dir",
+               "the new %s is from another CA, and only that CA's clients can connect" KM_REMEDY
+               "if this is a mistake, issue it again with the previous --ca-dir",
                listener->certificate_file);
 
     SSL_CTX_free(previous);
