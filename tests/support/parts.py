@@ -47,9 +47,15 @@ def _position(part, test):
     return next((i for i, pattern in enumerate(patterns) if matches(pattern, test)), None)
 
 
+def _split(name):
+    """Returns the part's name in the table, and the number of the shard if there is one."""
+    part, _, shard = name.removeprefix("debian13-").partition(".")
+    return part, shard
+
+
 def may_have_tests_in(name, file):
     """Returns False only if the patterns of a part, a shard or a set exclude the whole file."""
-    part = name.removeprefix("debian13-").partition(".")[0]
+    part, _ = _split(name)
     if members := setting(part, "parts"):
         return any(may_have_tests_in(member, file) for member in members)
 
@@ -74,7 +80,7 @@ def _hash(test):
 
 def select(name, tests):
     """Returns the tests of a part, a shard or a set of parts, in the order in which they start."""
-    part, _, shard = name.removeprefix("debian13-").partition(".")
+    part, shard = _split(name)
     if members := setting(part, "parts"):
         return list(dict.fromkeys(test for member in members for test in select(member, tests)))
 
