@@ -21,7 +21,8 @@ CLEANFILES += $(precompiled_files)
 %.gch/libraries: CFLAGS += -fPIC
 %.gch/tests: CFLAGS += -Og
 $(precompiled_files): $(srcdir)/common/precompiled.h Makefile
-	$(AM_V_GEN)$(MKDIR_P) $(@D) && $(COMPILE) -x c-header -o $(@D).$(@F) $< && mv $(@D).$(@F) $@
+	$(AM_V_GEN)$(MKDIR_P) $(@D) && $(COMPILE) -c -x c-header -o $(@D).$(@F) $< && \
+		mv $(@D).$(@F) $@
 endif
 
 # The names of the return values, as NAME(CKR_OK) and so on.
