@@ -263,8 +263,9 @@ static void report_unusable(struct doctor *doctor, const struct doctor_view *vie
         doctor_add(doctor, DOCTOR_ERROR, "%s", KM_ERROR_TEXT(&view->error));
         doctor_remedy(
             doctor,
-            "correct certificate, key and ca in %s, or have an officer run `keymoot identity "
-            "invite IDENTITY --replace`, then run `keymoot enroll INVITATION --force`",
+            "check any passphrase or PIN, and certificate, key and ca in %s; only if they are "
+            "lost, have an officer run `keymoot identity invite IDENTITY --replace`, then run "
+            "`keymoot enroll INVITATION --force`",
             view->path);
     }
 }

@@ -335,6 +335,7 @@ static void probe(struct survey *survey, struct candidate *candidate)
     KM_WAITING_FOR("server %s", candidate->server.name);
     KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
     struct km_client *client = NULL;
+    struct km_error error = {0};
 
     if (km_client_conf_read(survey->path, &conf, NULL) != KM_OK)
         return;
@@ -342,8 +343,10 @@ static void probe(struct survey *survey, struct candidate *candidate)
     conf.servers[0] = candidate->server;
     conf.n_servers = 1;
     conf.is_pinned = conf.is_failure_expected = true;
-    if (km_client_new(&conf, NULL /* previous */, &client, &(struct km_error){0}) == KM_OK)
+    if (km_client_new(&conf, NULL /* previous */, &client, &error) == KM_OK)
         ask(survey, client, candidate);
+    else
+        km_error_copy(&survey->failure, &error);
 
     km_client_free(client);
 }

@@ -165,7 +165,13 @@ class People(BootstrapTest):
 
     def test_a_person_enrolls_once_and_the_key_has_a_passphrase(self):
         self.follow_guide("guides/add-a-person.md")
-        self.refusal("dora", "keymoot status", "check its passphrase", TYPED="another passphrase")
+        wrong = {"TYPED": "another passphrase"}
+        self.refusal("dora", "keymoot status", "check its passphrase", **wrong)
+        config = "--config keymoot/officer.conf"
+        renewal = self.shell("dora", f"keymoot renew {config}", **wrong).stdout
+        self.assertIn("check its passphrase", renewal)
+        report = self.shell("dora", f"keymoot doctor {config}", **wrong).stdout
+        self.assertRegex(report, "remedy: check any passphrase")
 
         for role in "custodian", "operator", "auditor":
             name = f"some-{role}"
