@@ -459,7 +459,7 @@ static enum km_err update_certificate(struct kmip_listener *listener, struct km_
     if (previous && X509_NAME_cmp(issuer_of(previous), issuer_of(listener->tls)) != 0)
         km_log(KM_LOG_WARN,
                "the new %s is from another CA, and only that CA's clients can connect" KM_REMEDY
-               "if this is a mistake, issue it again with the previous --ca-dir",
+               "if this is a mistake, issue it again with the --ca-dir of your clients' CA",
                listener->certificate_file);
 
     SSL_CTX_free(previous);

@@ -117,8 +117,8 @@ static enum km_err create_ca(const char *dir, const struct pki_paths *paths, str
     KM_TRY(pki_pair_write(paths, ca.cert, ca.key, false /* is_forced */, error));
 
     km_print(stdout, "Created the KMIP CA in %s. Keep it off the gateways.\n", dir);
-    km_print(stdout, "Clients of an earlier CA will refuse this certificate. To keep them, issue "
-                     "it again with their CA's --ca-dir.\n");
+    km_print(stdout, "Clients of an earlier CA will refuse this certificate. To keep them, delete "
+                     "the new CA, and issue the certificate again with the --ca-dir of theirs.\n");
     return KM_OK;
 }
 
@@ -168,6 +168,28 @@ static enum km_err certify(struct job *job, struct km_error *error)
                           error);
 }
 
+static const struct file *files_of(const struct job *job)
+{
+    return job->hosts.n > 0 ? gateway_files : client_files;
+}
+
+static bool is_wanted(const struct job *job, const struct file *file)
+{
+    return !job->csr || !(file->parts & KEY);
+}
+
+static enum km_err choose_path(const struct job *job, const struct file *file,
+                               char ret[PKI_PATH_MAX], struct km_error *error)
+{
+    if (snprintf(ret, PKI_PATH_MAX, "%s/%s", job->out, file->name) >= PKI_PATH_MAX)
+        return km_fail(error, KM_ERR_ARG,
+                       "the path of --out is too long" KM_REMEDY "choose another");
+    if (km_file_exists(ret))
+        return km_fail(error, KM_ERR_EXISTS, "%s exists already" KM_REMEDY "choose another --out",
+                       ret);
+    return KM_OK;
+}
+
 static enum km_err write_file(const struct job *job, const struct file *file,
                               struct km_error *error)
 {
@@ -183,12 +205,7 @@ static enum km_err write_file(const struct job *job, const struct file *file,
     if (file->parts & CA)
         km_check_allocation(PEM_write_bio_X509(pem, job->ca.cert) == 1);
 
-    if (snprintf(path, sizeof(path), "%s/%s", job->out, file->name) >= (int)sizeof(path))
-        return km_fail(error, KM_ERR_ARG,
-                       "the path of --out is too long" KM_REMEDY "choose another");
-    if (km_file_exists(path))
-        return km_fail(error, KM_ERR_EXISTS, "%s exists already" KM_REMEDY "choose another --out",
-                       path);
+    KM_TRY(choose_path(job, file, path, error));
 
     const ProtobufCBinaryData text = identity_bio_bytes(pem);
     KM_TRY(km_file_write(path, (file->parts & KEY) ? 0600 : 0644, text.data, text.len,
@@ -200,7 +217,13 @@ static enum km_err write_file(const struct job *job, const struct file *file,
 
 static enum km_err issue(struct job *job, struct km_error *error)
 {
+    char path[PKI_PATH_MAX];
     char end[PKI_TIME_SIZE];
+
+    /* A refusal must leave no new CA, which the next attempt would use without a word. */
+    for (const struct file *file = files_of(job); file->name; file++)
+        if (is_wanted(job, file))
+            KM_TRY(choose_path(job, file, path, error));
 
     KM_TRY(open_ca(job, error));
     if (job->csr)
@@ -210,9 +233,8 @@ static enum km_err issue(struct job *job, struct km_error *error)
 
     KM_TRY(certify(job, error));
     KM_TRY(km_directory_create(job->out, error));
-    for (const struct file *file = job->hosts.n > 0 ? gateway_files : client_files; file->name;
-         file++)
-        if (!job->csr || !(file->parts & KEY))
+    for (const struct file *file = files_of(job); file->name; file++)
+        if (is_wanted(job, file))
             KM_TRY(write_file(job, file, error));
 
     pki_format_time(X509_get0_notAfter(job->cert), end);

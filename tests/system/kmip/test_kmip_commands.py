@@ -98,6 +98,7 @@ class Clients(Commands, ClusterTest):
         invite = f"identity invite --certificate {new}/client.crt"
         for line, reason, status in (
             (f"kmip issue ceph --ca-dir kmip-ca --out {old}", "choose another --out", 1),
+            (f"kmip issue a --ca-dir kmip-ac --host a --out {other.directory}", "another --out", 1),
             ("kmip issue ceph --ca-dir kmip-ac", "check --ca-dir", 1),
             ("kmip issue ceph --ca-dir pki", "the CA of a cluster", 1),
             ("kmip issue a/b --ca-dir kmip-ca", "invalid name", 2),
