@@ -54,7 +54,7 @@ enum cli_exit cluster_open_conf(const char *config, struct km_client_conf *conf,
 
     /* A lagging server may lack the second key that makes a label ambiguous. */
     conf->confirms_lookups = !(cli_invocation.command->flags & CLI_ONLY_USES_KEYS);
-    conf->fails_fast = cli_invocation.command->flags & CLI_IS_THREADED;
+    conf->fails_fast = cli_invocation.command->flags & CLI_FAILS_FAST;
     if (km_client_new(conf, NULL /* previous */, ret, &error) == KM_OK)
         return CLI_OK;
 

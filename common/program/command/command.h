@@ -36,9 +36,10 @@ enum cli_flag {
     CLI_ONLY_USES_KEYS = 1 << 7, /* it finds its keys without the leader */
     CLI_RENEWS_FIRST = 1 << 8,   /* it tries a JWT at once, as later failures reach only syslog */
     CLI_TAKES_WAIT = 1 << 9,     /* --wait, because the policy can demand approval for it */
-    CLI_IS_THREADED = 1 << 10,   /* it has a thread per connection, so it locks more memory */
+    CLI_IS_THREADED = 1 << 10,   /* it has many threads or connections, so it locks more memory */
     CLI_PRINTS_LINES = 1 << 11,  /* it may print JSON lines, among which an error has no place */
     CLI_IS_PROGRAM = 1 << 12,    /* keymoot-GROUP[-NAME] runs it; its function only gives help */
+    CLI_FAILS_FAST = 1 << 13,    /* see fails_fast in struct km_client_conf */
 };
 
 /* The command `keymoot GROUP NAME`. `run` begins by calling cli_parse. */

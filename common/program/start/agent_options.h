@@ -10,7 +10,7 @@
 /* For its struct cli_command. */
 #define AGENT_FLAGS                                                             \
     (CLI_TAKES_CLUSTER | CLI_TAKES_TOKEN | CLI_TAKES_PIN | CLI_ONLY_USES_KEYS | \
-     CLI_IS_FOR_MACHINE | CLI_IS_THREADED | CLI_IS_PROGRAM)
+     CLI_IS_FOR_MACHINE | CLI_IS_THREADED | CLI_FAILS_FAST | CLI_IS_PROGRAM)
 #define AGENT_SUMMARY "Serve keys and secrets over Vault's API, or to Kubernetes"
 
 struct agent_options {

@@ -7,7 +7,7 @@
 #include "common/program/command/command.h"
 
 /* For its struct cli_command. */
-#define CONSOLE_FLAGS (CLI_TAKES_CLUSTER | CLI_IS_PROGRAM)
+#define CONSOLE_FLAGS (CLI_TAKES_CLUSTER | CLI_IS_THREADED | CLI_IS_PROGRAM)
 #define CONSOLE_SUMMARY "Serve a read-only web page of the cluster's state"
 
 struct console_options {
