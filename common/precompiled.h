@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The large system headers that most files use. Parsing them takes a third of a build's time, so
+ * The large system headers that most files use. Parsing them for each file is slow, so
  * with --enable-precompiled-headers, the compiler reads this file once and puts it before every
  * source file. Each file must still include what it uses, as clang-tidy and the packages' build
  * check. Add no header of keymoot, because nothing is recompiled when this file's includes change.

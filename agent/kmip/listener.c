@@ -455,7 +455,7 @@ static enum km_err update_certificate(struct kmip_listener *listener, struct km_
     if (kmip_tls_load(listener->certificate_file, &listener->tls, error) != KM_OK)
         return KM_ERR_TLS;
 
-    /* A new CA is intended after a theft, so the certificate is used regardless. */
+    /* Only warn, because operators change the CA on purpose when a gateway's key is stolen. */
     if (previous && X509_NAME_cmp(issuer_of(previous), issuer_of(listener->tls)) != 0)
         km_log(KM_LOG_WARN,
                "the new %s is from another CA, and only that CA's clients can connect" KM_REMEDY

@@ -220,7 +220,8 @@ static enum km_err issue(struct job *job, struct km_error *error)
     char path[PKI_PATH_MAX];
     char end[PKI_TIME_SIZE];
 
-    /* A refusal must leave no new CA, which the next attempt would use without a word. */
+    /* Check the output files before open_ca can create a CA. Only the run that creates one warns
+     * of it, so a second attempt would use the new CA unnoticed. */
     for (const struct file *file = files_of(job); file->name; file++)
         if (is_wanted(job, file))
             KM_TRY(choose_path(job, file, path, error));

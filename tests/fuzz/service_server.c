@@ -3,7 +3,8 @@
  * Builds a new server for each input. The linker's --wrap option (local.mk) replaces the functions
  * that would make a run slow or unrepeatable, so the server's code needs no test hooks.
  */
-/* The alternative to RAND_METHOD is a whole provider. */
+
+/* RAND_METHOD is deprecated, but replacing the random generator without it needs a provider. */
 #pragma GCC diagnostic ignored "-Wdeprecated-declarations"
 
 #include "tests/fuzz/service_server.h"

@@ -17,8 +17,8 @@
 
 #define SECURE_HEAP (64 * 1024) /* OpenSSL's locked memory for private keys */
 
-/* It also holds the random generators of each thread, and with OpenSSL 4, an ML-KEM key of 2 KiB
- * for each connection. */
+/* Commands with CLI_IS_THREADED need more, because OpenSSL also keeps each thread's random
+ * generators in this heap, and from version 4 on, an ML-KEM key of 2 KiB for each connection. */
 #define THREADED_SECURE_HEAP (2 * 1024 * 1024)
 
 /* The results of CRYPTO_secure_malloc_init. */

@@ -52,7 +52,7 @@ static int generate(RSA *rsa, int bits, BIGNUM *e, [[maybe_unused]] BN_GENCB *ca
     BIGNUM *dp = BN_new(), *dq = BN_new(), *q_inverse = BN_new();
     BN_CTX *ctx = BN_CTX_new();
 
-    /* Gives the numbers to `rsa`, which frees them, before they are computed. These calls also
+    /* From here on, `rsa` owns these numbers; their values are computed in place below. The calls
      * fail if an allocation above has failed. */
     bool is_ok = ctx && RSA_set0_key(rsa, n, BN_dup(e), d) && RSA_set0_factors(rsa, p, q) &&
                  RSA_set0_crt_params(rsa, dp, dq, q_inverse);
